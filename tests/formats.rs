@@ -500,6 +500,7 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         .chain(golden_makers())
         .chain([golden_json_keys()])
         .chain(golden_key_history())
+        .chain(golden_suspensions())
 }
 
 /// Format 15.
@@ -520,6 +521,21 @@ fn golden_makers() -> [(&'static str, Proposal); 2] {
             proposal(Command::Token(TokenChange::Create(token))),
         ),
         ("proposal-keep-token.bin", proposal(Command::Token(keep))),
+    ]
+}
+
+/// Format 16.
+fn golden_suspensions() -> [(&'static str, Proposal); 2] {
+    let id = TokenId::declared(29);
+    [
+        (
+            "proposal-suspend-token.bin",
+            proposal(Command::Token(TokenChange::Suspend { id })),
+        ),
+        (
+            "proposal-resume-token.bin",
+            proposal(Command::Token(TokenChange::Resume { id })),
+        ),
     ]
 }
 
@@ -705,10 +721,10 @@ fn decode_errors_identify_the_invalid_field() {
         decode(&|bytes| bytes.push(0)),
         DecodeError::TrailingBytes(1)
     );
-    let newer = decode(&|bytes| bytes[0] = 16).to_string();
+    let newer = decode(&|bytes| bytes[0] = 17).to_string();
     assert_eq!(
         newer,
-        "the log has format 16, but this release reads only formats up to 15. Use a newer release"
+        "the log has format 17, but this release reads only formats up to 16. Use a newer release"
     );
 }
 

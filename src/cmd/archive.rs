@@ -309,8 +309,10 @@ fn cli_error_for(error: Error, requested: Target) -> CliError {
         Error::Incomplete { last, .. } => CliError::IncompleteBackup(format!(
             "{error}. To accept the loss of the later entries, restore with --to {last}"
         )),
-        Error::Unsupported { .. } | Error::Key { .. } | Error::Empty { .. } | Error::Clock(_) => {
-            CliError::Other(error.to_string())
-        }
+        Error::Unsupported { .. }
+        | Error::Key { .. }
+        | Error::Empty { .. }
+        | Error::OtherFolder { .. }
+        | Error::Clock(_) => CliError::Other(error.to_string()),
     }
 }

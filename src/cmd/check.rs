@@ -419,7 +419,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: vec![InitialMember { node, name, url }],
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         };
         assert!(
             format_identity(&identity).ends_with(", bootstrapped by node4"),

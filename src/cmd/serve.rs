@@ -207,7 +207,10 @@ fn report_node_error(error: &NodeError) -> Exit {
         Exit::Corrupt
     } else if matches!(error, NodeError::Removed { .. }) {
         Exit::Removed
-    } else if matches!(error, NodeError::AddressChanged { .. }) {
+    } else if matches!(
+        error,
+        NodeError::AddressChanged { .. } | NodeError::Claimed { .. } | NodeError::SecretMissing(_)
+    ) {
         Exit::Usage
     } else if error.is_disk_failure() {
         Exit::Disk

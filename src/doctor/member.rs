@@ -560,8 +560,8 @@ fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "backup_failed",
         format!("it cannot write scheduled backups: {error}"),
-        "check that this node can read any backup_key_file, and that backup_dir is reachable, \
-         writable with its credentials, and has space; the node keeps trying",
+        "check that backup_dir is mounted, writable with this node's credentials, and has space, \
+         and that the node can read any backup_key_file; it keeps trying",
     ))
 }
 
@@ -574,13 +574,17 @@ fn backup_behind(_: &MemberReport, report: &Report) -> CheckResult {
         return None;
     }
     let lag_s = lag_ms / 1000;
-    let after_index = match report.backup_index {
-        Some(index) => format!(", after index {index}"),
-        None => String::new(),
+    let what = match report.backup_index {
+        Some(index) => {
+            format!("a restore would lack the writes of the last {lag_s} s, after index {index}")
+        }
+        None => {
+            "it finds no full backup of this cluster, so a restore may lack all writes".to_owned()
+        }
     };
     Some(Warning.finding(
         "backup_behind",
-        format!("a restore would lack the writes of the last {lag_s} s{after_index}"),
+        what,
         "if its log shows `backup_started`, wait for that full backup. Otherwise look for \
          `backup_failed` there, and run `bitacora backup list` on backup_dir",
     ))
@@ -592,7 +596,7 @@ fn backup_conflict(_: &MemberReport, report: &Report) -> CheckResult {
         "backup_conflict",
         conflict,
         "new writes are still saved. Compare the heads with `bitacora backup list`, and give each \
-         cluster its own backup_dir (docs/guides/backup.md#choose-between-two-heads)",
+         cluster its own backup_dir (docs/backups.md#choose-between-two-heads)",
     ))
 }
 

@@ -364,12 +364,12 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
     let best =
         responding.max_by_key(|(_, report)| (report.has_intact_data(), report.applied_index));
     let Some((member, _)) = best else {
-        return "restore your last backup, as docs/guides/backup.md describes".into();
+        return "restore your last backup, as docs/backups.md describes".into();
     };
     format!(
         "save the data of {name}: `bitacora backup state.bitacora --stale --url {}`. The last \
          writes may be missing. With systemd or Kubernetes, continue with \
-         docs/guides/backup.md#restore. Otherwise stop all nodes, and run `bitacora restore \
+         docs/backups.md#restore. Otherwise stop all nodes, and run `bitacora restore \
          state.bitacora --node-id {name} --advertise {} --data-dir restored/{name}` on its host",
         member.client_url,
         member.url,

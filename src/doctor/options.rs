@@ -38,9 +38,7 @@ pub(super) fn body_limit_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding>
 /// Two nodes have different values of an option for which only the value of the leader, or of a
 /// majority, applies. Reports the first such option.
 pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    // Older releases do not report these options.
-    let (first_node, first_options) =
-        reported_options(input).find(|(_, options)| !options.leader_options.is_empty())?;
+    let (first_node, first_options) = reported_options(input).next()?;
 
     for (other_node, other_options) in reported_options(input) {
         for (name, value) in &first_options.leader_options {

@@ -65,7 +65,7 @@ pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Findi
         "all nodes have the same cluster secret, and use TLS between each other. When all clients \
          use https:// and tokens, start the nodes without the option insecure"
     } else {
-        "if these nodes are not for tests, follow docs/guides/security.md: first give all nodes a \
+        "if these nodes are not for tests, follow docs/security.md: first give all nodes a \
          cluster secret"
     };
     Some(severity.finding(

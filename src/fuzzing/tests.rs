@@ -159,7 +159,7 @@ fn write_message_seeds() {
         "answer",
         format!("\x0c{response}").as_bytes(),
     );
-    write_seed("peer_messages", "envelope", b"\x0eBPM\x04");
+    write_seed("peer_messages", "envelope", b"\x0eBPM\x05");
 }
 
 fn write_command_seeds() {

@@ -96,6 +96,20 @@ pub enum NodeError {
         dir: String,
     },
     #[error(
+        "this node has founded a cluster of its own, but {leader} calls it as a member of another \
+         one: it may have lost its disk. It serves nothing, and has kept its data. To rejoin, save \
+         what was written here with `bitacora backup own.bitacora --data-dir {dir}`, move {dir} away, \
+         and start the node again. To keep it as a cluster of its own, remove it from the other one \
+         with `bitacora cluster remove`, and delete the file {dir}/claimed"
+    )]
+    Claimed { leader: String, dir: String },
+    #[error(
+        "the data in {0} has required tokens, but this node has no cluster secret, and would serve \
+         it to everybody. Set cluster_secret_file again. To open it on purpose, start the node with \
+         --insecure all"
+    )]
+    SecretMissing(String),
+    #[error(
         "another process with the identity of this node runs at {at}. One of the two uses a \
          copy of the other's data directory; this one is {dir}. Stop one of the two processes. To \
          add another member, start it with an empty data directory and --join"
@@ -142,6 +156,8 @@ impl NodeError {
             | Self::RepeatedDataLoss { .. }
             | Self::Consensus(_)
             | Self::Removed { .. }
+            | Self::Claimed { .. }
+            | Self::SecretMissing(_)
             | Self::DuplicateIdentity { .. }
             | Self::Task(_) => false,
         }

@@ -2,9 +2,11 @@
 
 mod address;
 mod data_dir;
+mod empty_start;
 pub mod environment;
 mod error;
 mod leader_probe;
+mod markers;
 mod observer;
 pub mod quarantine;
 mod restart;
@@ -24,6 +26,7 @@ use bitacora_admission::{Admission, Capacity, ProcessMemory};
 use bitacora_config::{Bootstrap, Config, InsecureMode, NodeConfig};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
+use bitacora_consensus::members::bootstrap::founding::Consent;
 use bitacora_consensus::members::bootstrap::new_cluster::{
     BootstrapError, BootstrapHandler, Bootstrapper,
 };
@@ -374,6 +377,7 @@ impl Node {
             RemovalReason::DuplicateIdentity { at, .. } => {
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
+            RemovalReason::Claimed { leader } => Err(self.record_claim(&leader)),
             RemovalReason::Rejoin(plan) => {
                 self.schedule_quarantine(&plan, tables)?;
                 Ok(RestartReason::Rejoin)
@@ -432,6 +436,8 @@ impl Node {
         if is_member && let Some(recorded) = &recorded_address {
             self.check_address(recorded)?;
         }
+        self.check_not_claimed()?;
+        self.check_security(&auth_policy, is_member)?;
         self.record_address(recorded_address.as_ref())?;
 
         // Until consensus runs, serve only the routes for bootstrapping and for the progress.
@@ -553,13 +559,17 @@ impl Node {
         plan: BootstrapPlan,
         transport: Arc<dyn Transport>,
     ) -> Arc<Bootstrapper> {
-        Bootstrapper::new(
+        let bootstrapper = Bootstrapper::new(
             plan.config,
             plan.previous_cluster,
             self.os.clone(),
             transport,
             self.instance,
-        )
+        );
+        if self.unrestored_backup_dir().is_some() {
+            bootstrapper.set_consent(Consent::Pending);
+        }
+        bootstrapper
     }
 
     /// The routes that the node serves until its consensus runs.

@@ -309,7 +309,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: Vec::new(),
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         }
     }
 

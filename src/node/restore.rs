@@ -42,13 +42,17 @@ impl Node {
             None
         };
         let acquired = bootstrapper.acquire_identity(restore);
-        let Some(shared) = SharedDirectory::of(self) else {
-            return acquired.await;
+        let prepare = async {
+            match SharedDirectory::of(self) {
+                Some(shared) => shared.announce(&self.config.node.name).await,
+                None => self.watch_backup_dir(bootstrapper).await,
+            }
         };
-        // Only the announcement is cancelled, which keeps no state.
+        // Only the preparation is cancelled, which keeps no state.
         tokio::select! {
+            biased;
             identity = acquired => identity,
-            never = shared.announce(&self.config.node.name) => match never {},
+            never = prepare => match never {},
         }
     }
 }
@@ -101,7 +105,7 @@ impl Restore for Node {
 fn describe(error: &dyn std::fmt::Display) -> String {
     format!(
         "the cluster does not start, because restore_from has failed: {error}. The node tries \
-         again. For an empty cluster, remove restore_from"
+         again. For an empty cluster, remove restore_from, and use a backup_dir without backups"
     )
 }
 

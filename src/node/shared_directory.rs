@@ -94,6 +94,16 @@ impl SharedDirectory {
         if !self.is_restore_source().await? {
             return Ok(Origin::Elsewhere);
         }
+        let is_missing = |disk: &(dyn Disk + 'static), dir: &Path| {
+            Ok(matches!(disk.metadata(dir), Err(error) if error.kind() == io::ErrorKind::NotFound))
+        };
+        if self.run_blocking(is_missing).await? {
+            return Err(format!(
+                "{} does not exist. If it is on a share, mount that. For a new cluster, create the \
+                 directory",
+                self.path.display()
+            ));
+        }
         // These files may be old. A node that shares the directory creates its file again.
         for name in others.iter().map(file_name) {
             self.run_blocking(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name)))
@@ -110,7 +120,7 @@ impl SharedDirectory {
             if Instant::now() >= deadline {
                 return Err(format!(
                     "{missing} does not share the directory {}, cannot write to it, or has another \
-                     restore_from. It may have newer backups. Use a shared directory or a URL, \
+                     restore_from or none. It may have newer backups. Use a shared directory or a URL, \
                      or name the backup in restore_from",
                     self.path.display()
                 ));

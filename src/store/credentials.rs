@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_config::credentials::{self, Declaration};
+use bitacora_consensus::followers::DeclaredTokens;
 use bitacora_os::disk::{Disk, FileReader, OpenMode};
 use bitacora_os::lock;
 use bitacora_security::token::TokenText;
@@ -157,6 +158,19 @@ impl Credentials {
         self.unusable.contains_key(name) || self.tokens.values().any(|token| token.name == *name)
     }
 
+    /// What this node reports to its leader.
+    fn declared_tokens(&self) -> DeclaredTokens {
+        let usable = self
+            .tokens
+            .values()
+            .map(|token| (&token.name, Some(token.id.get())));
+        let unusable = self.unusable.keys().map(|name| (name, None));
+        let all = usable
+            .chain(unusable)
+            .filter(|(name, _)| !name.is_certificate());
+        DeclaredTokens(all.map(|(name, id)| (name.to_string(), id)).collect())
+    }
+
     /// What is wrong with the files themselves.
     fn file_errors(&self) -> impl Iterator<Item = String> {
         let describe = |error| format!("{error}. The node cannot restart until this is corrected");
@@ -167,14 +181,11 @@ impl Credentials {
         self.reload_error.iter().map(describe).chain(unusable)
     }
 
-    /// Where the file and the state disagree, with advice for each name.
-    fn differences(&self, state: &StateView) -> Vec<String> {
-        let declared = self.tokens.values().filter_map(|token| {
+    /// The declarations that the state refuses, with advice for each name.
+    fn refusals(&self, state: &StateView) -> Vec<String> {
+        let refused = self.tokens.values().filter_map(|token| {
             let why = match state.declaration_status(token) {
-                DeclarationStatus::Applied => return None,
-                DeclarationStatus::Pending => {
-                    "not applied; the leader has other files, or logs bad_credentials"
-                }
+                DeclarationStatus::Applied | DeclarationStatus::Pending => return None,
                 DeclarationStatus::Removed => {
                     "its token was revoked or replaced; generate a new one"
                 }
@@ -183,13 +194,28 @@ impl Credentials {
             };
             Some(format!("{}: {why}", token.name))
         });
+        refused.collect()
+    }
+
+    /// Where the state follows the files of other nodes, as it does for a moment after each change.
+    fn differences(&self, state: &StateView) -> Vec<String> {
+        let declared = self.tokens.values().filter_map(|token| {
+            let why = if state.is_suspended(token.id) {
+                "suspended, because the files of a majority of the voters have lacked it"
+            } else if state.declaration_status(token) == DeclarationStatus::Pending {
+                "not applied; other nodes have other files, or the leader logs bad_credentials"
+            } else {
+                return None;
+            };
+            Some(format!("{}: {why}", token.name))
+        });
         let undeclared = state.tokens().filter(|(id, token)| {
             let is_declared_token =
                 token.expires_unix_ms().is_none() && !token.name.is_certificate();
-            is_declared_token && !self.tokens.contains_key(id) && !self.has_name(&token.name)
+            is_declared_token && !state.is_suspended(*id) && !self.has_name(&token.name)
         });
         let undeclared = undeclared.map(|(_, token)| &token.name).map(|name| {
-            format!("{name}: not in the file, but valid until `bitacora token revoke {name}`")
+            format!("{name}: not in the file, but valid until the files of a majority of the voters lack it")
         });
         declared.chain(undeclared).collect()
     }
@@ -285,6 +311,7 @@ impl Store {
         let state = self.inner.consensus.raft.view();
         credentials
             .file_errors()
+            .chain(credentials.refusals(&state))
             .chain(credentials.differences(&state))
             .collect()
     }
@@ -292,6 +319,7 @@ impl Store {
     /// Starts the task that reloads the file, and declares its content while this node leads.
     pub fn spawn_credentials_task(&self, path: &Path, loaded: Credentials, tasks: &Tasks) {
         *lock(&self.inner.credentials) = Arc::new(loaded);
+        self.report_declared_tokens();
         let reconcile = self
             .clone()
             .follow_credentials(path.into(), tasks.stop_token());
@@ -307,12 +335,18 @@ impl Store {
             if !is_unchanged {
                 continue;
             }
+            self.report_declared_tokens();
             let errors = self.reconcile_credentials().await;
             for error in errors.iter().filter(|error| !logged.contains(*error)) {
                 tracing::error!(event = "bad_credentials", "{error}");
             }
             logged = errors;
         }
+    }
+
+    fn report_declared_tokens(&self) {
+        let tokens = self.credentials().declared_tokens();
+        self.inner.consensus.disks.set_declared_tokens(tokens);
     }
 
     /// Reads the files again, and stores the result. If that fails, the previous credentials stay,
@@ -345,14 +379,17 @@ impl Store {
     }
 
     /// On the leader, proposes the pending declarations. Returns the errors to log. A follower logs
-    /// no differences, because its state may be behind.
+    /// no refusals, because its state may be behind.
     async fn reconcile_credentials(&self) -> Vec<String> {
         let credentials = self.credentials();
         if self.status().role != Role::Leader || credentials.reload_error.is_some() {
             return credentials.file_errors().collect();
         }
         match self.declare(&credentials).await {
-            Ok(()) => self.credential_errors(),
+            Ok(()) => {
+                let refusals = self.with_state(|state| credentials.refusals(state));
+                credentials.file_errors().chain(refusals).collect()
+            }
             Err(error) => {
                 let error = format!("credentials_file cannot be applied yet: {error}");
                 credentials.file_errors().chain([error]).collect()
@@ -363,7 +400,13 @@ impl Store {
     /// Proposes each declaration that the state lacks. A token that it replaces stays valid for
     /// [`GRACE_DEFAULT`].
     async fn declare(&self, credentials: &Credentials) -> Result<(), StoreError> {
-        let pending = || self.with_state(|state| credentials.pending(state));
+        let pending = || {
+            let files = self.voter_files();
+            let mut pending = self.with_state(|state| credentials.pending(state));
+            // Such a token would be suspended at once.
+            pending.retain(|token| !files.majority_lacks(&token.name));
+            pending
+        };
         let deadline = || Instant::now() + PROPOSE_TIMEOUT;
         if pending().is_empty() {
             return Ok(());

@@ -65,16 +65,6 @@ pub enum StoreError {
          Delete keys: then writes resume automatically. Or give the nodes more memory"
     )]
     StateFull { max: u64 },
-    /// Nothing was proposed.
-    #[error(
-        "this request needs the current release on all nodes.{}{}",
-        list(" These run an older one: ", .old, "; upgrade them, then try again."),
-        list(" The release of these is not known yet: ", .unknown, "; start them, then try again."),
-    )]
-    NotUpgraded {
-        old: Vec<NodeName>,
-        unknown: Vec<NodeName>,
-    },
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
     #[error(
@@ -312,16 +302,6 @@ const fn mib(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20)
 }
 
-/// The names between two texts; nothing if there are none.
-fn list(before: &str, names: &[NodeName], after: &str) -> String {
-    let names: Vec<_> = names.iter().map(NodeName::as_str).collect();
-    if names.is_empty() {
-        String::new()
-    } else {
-        format!("{before}{}{after}", names.join(", "))
-    }
-}
-
 fn describe_last_change(index: Option<&Index>) -> String {
     match index {
         Some(index) => format!("the key was last changed at index {index}"),
@@ -336,10 +316,6 @@ impl From<ProposeError> for StoreError {
                 shortage: DiskShortage([(node, space)].into()),
             },
             ProposeError::NotProposed(_) => Self::NotLeader,
-            ProposeError::NotUpgraded {
-                outdated: old,
-                unresponsive: unknown,
-            } => Self::NotUpgraded { old, unknown },
             ProposeError::Unknown(reason) | ProposeError::Stopped(reason) => {
                 Self::OutcomeUnknown { reason }
             }
@@ -417,7 +393,6 @@ impl StoreError {
             }
             Self::StateFull { .. } => retry_after_ms(ErrorCode::StateFull, 5000),
             Self::DiskFull { .. } => retry_after_ms(ErrorCode::DiskFull, 5000),
-            Self::NotUpgraded { .. } => retry_after_ms(ErrorCode::NotUpgraded, 5000),
             Self::TxnFailed(TxnError::NoSuchLease(_)) | Self::NoSuchLease(_) => {
                 not_applied(ErrorCode::LeaseNotFound)
             }

@@ -21,6 +21,7 @@ mod read;
 mod receipt;
 mod retained;
 mod subscriptions;
+mod suspension;
 mod tokens;
 mod undo;
 pub(crate) mod valid_json;

@@ -31,7 +31,7 @@ pub const GRACE_DEFAULT: Duration = Duration::from_hours(24);
 const EXPIRY_WARNING: Duration = Duration::from_hours(7 * 24);
 
 impl Store {
-    /// A token, if it exists.
+    /// A token, if it exists and is not suspended.
     pub fn token(&self, id: TokenId) -> Option<Arc<Token>> {
         self.inner
             .consensus
@@ -125,7 +125,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::PermissionDenied`] if the principal may not make the change.
-    /// [`StoreError::NotLeader`], [`StoreError::NotUpgraded`] or [`StoreError::DiskFull`] if
+    /// [`StoreError::NotLeader`] or [`StoreError::DiskFull`] if
     /// nothing was proposed, and [`StoreError::OutcomeUnknown`] if the result is not known by the
     /// deadline.
     pub async fn change_token(
@@ -136,7 +136,6 @@ impl Store {
         deadline: Instant,
     ) -> Result<(Index, TokenOutcome), StoreError> {
         let proposal = self.build_proposal(principal, annotation, Command::Token(change));
-        self.require_format(proposal.format(), deadline).await?;
         let proposed = self.inner.consensus.propose(&proposal, None);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
         let committed = committed.unwrap_or_else(|_| Err(ProposeError::timeout()))?;
@@ -149,7 +148,7 @@ impl Store {
         }
     }
 
-    /// Starts the task that removes expired tokens while this node leads.
+    /// Starts the task that removes expired tokens, and suspends declared ones, while this node leads.
     pub fn spawn_token_expiry_task(&self, tasks: &Tasks) {
         let expire = self.clone().run_token_expiry(tasks.stop_token());
         tasks.spawn("tokens", OnError::StopNode, expire);
@@ -161,6 +160,7 @@ impl Store {
             self.record_next_expiry();
             if self.status().role == Role::Leader {
                 self.remove_expired_tokens().await;
+                self.update_suspensions().await;
             }
         }
     }

@@ -9,7 +9,7 @@ use bitacora_os::lock;
 use bitacora_state::TxnAbort;
 use bitacora_state::command::txn::{Txn, TxnError};
 use bitacora_state::command::{
-    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth, Typing,
+    Annotation, Command, Outcome, Principal, Proposal, StateGrowth, Typing,
 };
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
@@ -141,8 +141,6 @@ impl Store {
         if self.check_rights(principal, command).is_err() {
             Box::pin(self.recheck_rights(principal, command, deadline)).await?;
         }
-        self.require_format(command.format().max(options.annotation.format()), deadline)
-            .await?;
         self.preload(command, options).await?;
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
@@ -315,19 +313,6 @@ impl Store {
     /// See [`OutcomeCapture`].
     pub fn capture_outcome(&self) -> OutcomeCapture {
         self.inner.consensus.raft.capture_outcome()
-    }
-
-    /// Makes sure that all members can read proposals of this format.
-    pub(super) async fn require_format(
-        &self,
-        format: Format,
-        deadline: Instant,
-    ) -> Result<(), StoreError> {
-        // The first entry of this leader has raised the format that far.
-        if format > Format::TIMELINES {
-            Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
-        }
-        Ok(())
     }
 
     /// Refuses writes if the disks or the state are full. Checked before the proposal, because the

@@ -401,7 +401,7 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         "service": {"type": "NodePort", "annotations": {"a": "b"}},
         "serviceAccount": {"name": "store", "annotations": {"a": "b"}},
         "tokens": {"web.1": {"existingSecret": "web", "read": [""]}},
-        "certificates": {"db.example.com": {"write": ['a"b']}, "blocked": {}},
+        "certificates": {"db.example.com": {"write": ['a"b']}, "*": {}},
         "extraEnv": [{"name": "BITACORA_HISTORY_MAX_AGE", "value": "7d"}],
         "backup": {
             "url": "s3://backups/orders",
@@ -499,6 +499,7 @@ def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart)
         "replicaCount": {"replicaCount": 2},
         "raed": {"certificates": {"app": {"raed": ["app/"]}}},
         "need existingSecret": {"existingSecret": "", "certificates": {"app": {}}},
+        "what all others may do": {"certificates": {"app": {}}},
         "restore/to": {"restore": {"to": "500"}},
         "backup/url": {"backup": {"url": "s3:/backups/app"}},
     }.items():

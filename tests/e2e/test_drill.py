@@ -496,5 +496,6 @@ def test_lose_all_disks(drill):
 def test_start_a_second_cluster_in_the_backup_folder(drill):
     alert = 'ALERTS{alertname="BitacoraBackupConflict",alertstate="firing"}'
     assert not drill.prometheus.value(f"max_over_time({alert}[1h])"), "an earlier step has fired it"
-    with Node(drill.directory, "--backup-dir", drill.directory / "backups", name="staging"):
+    folder = drill.directory / "backups"
+    with Node(drill.directory, "--backup-dir", folder, "--restore-from", folder, name="staging"):
         eventually("the alert fires", lambda: drill.prometheus.value(alert), 60, interval_s=0.5)

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import s3
-from cluster import BINARY, Cluster, Node, eventually, wait_until_ready
+from cluster import BINARY, Cluster, Node, eventually, free_ports, wait_until_ready
 from limited import memory_cgroup
 
 FOLDER = "s3://backups/prod"
@@ -189,14 +189,39 @@ def test_a_bucket_with_object_lock_gets_generations(store, tmp_path):
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "SignatureDoesNotMatch"),
         ({"AWS_ACCESS_KEY_ID": f"{s3.USER}\n"}, "failed to parse header value"),
         ({"AWS_ALLOW_HTTP": "false"}, "AWS_ALLOW_HTTP"),
-        ({"BITACORA_BACKUP_DIR": "/proc/backups"}, "cannot create"),
     ],
 )
-def test_each_node_reports_a_mistake_at_its_start_and_serves(store, tmp_path, mistake, message):
-    with Cluster(tmp_path, store.env | {"BITACORA_BACKUP_DIR": FOLDER} | mistake) as cluster:
-        for node in cluster.nodes:
-            wait_for_text(node, "/v1/node", message)
-            put(node, b"value")
+def test_a_mistake_keeps_an_empty_node_waiting_and_one_with_data_serves(
+    store, tmp_path, mistake, message
+):
+    env = store.env | {"BITACORA_BACKUP_DIR": FOLDER} | mistake
+    with Node(tmp_path, env=env) as node:
+        wait_for_text(node, "/heartbeat", message)
+    with Node(tmp_path) as node:
+        wait_until_ready(node.url)
+    with Node(tmp_path, env=env) as node:
+        wait_for_text(node, "/v1/node", message)
+        put(node, b"value")
+
+
+def test_a_bucket_with_versions_is_pruned_across_restarts(store, tmp_path):
+    versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    store.put("backups?versioning=", versioning.encode())
+    port = free_ports(1)[0]
+    files = []
+    for _ in range(4):
+        with Node(tmp_path, port=port, env=store.env | SCHEDULE) as node:
+            wait_until_ready(node.url)
+            files.append(begin_generation(store.env, node))
+            # A leader that saw an open run would wait 30 s before it prunes.
+            eventually(
+                "two are kept",
+                lambda: [it["file"] for it in generations(store.env)][1:] == files[-1:],
+                20,
+            )
+            node.stop()
+    assert [it["file"] for it in generations(store.env)] == files[-2:]
+    run(store.env, "backup", "verify", FOLDER)
 
 
 @contextlib.contextmanager
@@ -289,7 +314,9 @@ def test_with_a_key_the_bucket_has_no_plain_text_and_a_restore_needs_the_key(sto
     files = {name: store.get(f"backups/{name}") for name in store.keys("backups")}
     assert {"lineage", "bitacora", "segment"} <= {name.rpartition(".")[2] for name in files}
     for name, content in files.items():
-        assert content.startswith(b'{"format":"bitacora-encrypted"') and secret not in content, name
+        is_mark = name.endswith(".mark") and not content
+        assert is_mark or content.startswith(b'{"format":"bitacora-encrypted"'), name
+        assert secret not in content, name
 
     for name, options in {"without": (), "wrong": wrong}.items():
         with Node(tmp_path, *options, name=name, env=env) as node:
@@ -307,6 +334,9 @@ def test_with_two_heads_both_clusters_save_and_a_restore_waits_for_a_choice(stor
         wait_until_ready(prod.url)
         wait_for_backup(put(prod, b"first"), prod)
         (head,) = {it["timeline"] for it in generations(store.env)}
+        # An empty node would wait beside the backups.
+        with Node(tmp_path, name="staging") as staging:
+            wait_until_ready(staging.url)
         with Node(tmp_path, name="staging", env=env) as staging:
             wait_until_ready(staging.url)
             eventually("both report it", lambda: all(map(reports_conflict, (prod, staging))), 60)

@@ -21,6 +21,7 @@ from test_kubernetes import cluster as cluster
 COMMITS = {
     "0.2.0": "c26605b5e4895f3ecf6fa3d1a1fd22742ef661e0",
     "0.3.0": "f7930ce162b5b36bcd127327f2ffb95475309d74",
+    "0.4.0": "8e1c3f67e059283dbbbb2050f0cb494352d089bb",
 }
 GUIDE = "docs/guides/upgrade.md"
 

@@ -4,30 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::fixtures::backup::{path, wait_until_saved};
-use crate::fixtures::upgrades::{checksums, wait_for_newest_format};
+use crate::fixtures::upgrades::wait_for_newest_format;
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::put;
 use support::{WAIT_TIMEOUT, eventually};
-
-/// Only its export can be read.
-fn check_format_9(mut cluster: Cluster, release: &Path) {
-    let node = &mut cluster.nodes[0];
-    let before = checksums(&node.data_dir);
-    node.start();
-    assert_eq!(
-        (node.wait_for_exit(WAIT_TIMEOUT), checksums(&node.data_dir)),
-        (1, before)
-    );
-    fs::remove_dir_all(&node.data_dir).unwrap();
-    node.start();
-    cluster.wait_until_ready();
-    let script = format!(
-        "bitacora import '{}/export.ndjson' --include-leased && bitacora get colour | grep blue",
-        release.display()
-    );
-    cluster.nodes[0].shell(&script, 0);
-}
 
 /// The directories of all releases. `scripts/release/freeze` writes them.
 fn releases() -> Vec<PathBuf> {
@@ -72,15 +53,11 @@ fn check_spared_and_erased(node: &Node) {
 }
 
 #[test]
-fn the_data_of_each_release_is_served_or_imported() {
+fn the_data_of_each_release_is_served() {
     for release in releases() {
         let mut cluster = Cluster::unstarted(1, &[]);
         let node = &mut cluster.nodes[0];
         extract(node, &release.join("node1.tar.gz"), &node.data_dir);
-        if release.ends_with("0.1.0") {
-            check_format_9(cluster, &release);
-            continue;
-        }
         let url = node.url();
         node.move_to(node.port, &["--advertise", &url]);
         node.start();
@@ -114,11 +91,8 @@ fn restore(mut cluster: Cluster, backup: &Path, release: &Path) {
 }
 
 #[test]
-fn the_backups_of_each_release_since_0_2_0_are_restored() {
+fn the_backups_of_each_release_are_restored() {
     for release in releases() {
-        if release.ends_with("0.1.0") {
-            continue;
-        }
         let file = release.join("backup.bitacora");
         restore(Cluster::unstarted(1, &[]), &file, &release);
         // Generations are newer than 0.2.0.

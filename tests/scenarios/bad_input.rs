@@ -746,7 +746,7 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
                     let response = send_message(node.port, route, &peer.seal(b"")).unwrap();
                     assert_eq!(response.expect_status(421).code(), code);
                 }
-                for version in [0, 3, 5, 255] {
+                for version in [0, 4, 6, 255] {
                     let mut old = right.seal(b"");
                     old[3] = version;
                     assert_bad_message(node, route, &old);
@@ -829,7 +829,7 @@ fn garbage() -> Vec<Vec<u8>> {
         vec![0; 36],
         vec![0xff; 36],
         vec![0xff; 4096],
-        b"BPM\x04".to_vec(),
+        b"BPM\x05".to_vec(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
     ]
 }

@@ -17,7 +17,8 @@ fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_o
     let mut setup = Setup::start(3);
     let tls = setup.client("my app");
     // Only the leader applies its file.
-    let rights = "[certificates.'my app']\nread = ['app/']\nwrite = ['app/']";
+    let rights = "[certificates.'my app']\nread = ['app/']\nwrite = ['app/']\n\
+                  [certificates.'*']\nread = ['']\nwrite = ['']";
     let early = setup.write("early.toml", rights);
     let follower = setup.cluster.followers()[0];
     setup.cluster.nodes[follower].kill();
@@ -151,7 +152,7 @@ fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
     for (at, text, name, status) in [
         (
             follower,
-            "certificates.app = {read = [''], write = [''], metrics = true}",
+            "certificates.'*' = {read = [''], write = [''], metrics = true}",
             "app",
             503,
         ),

@@ -57,8 +57,8 @@ fn a_mistake_in_the_files_is_reported_and_changes_no_token() {
         ),
         (
             "credentials.toml",
-            String::new(),
-            "valid until `bitacora token revoke web`",
+            "[certificates.patroni]".to_owned(),
+            "must say what all others may do",
         ),
         (
             "credentials.toml",

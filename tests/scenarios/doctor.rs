@@ -128,6 +128,9 @@ fn a_foreign_node_at_a_member_address_is_detected() {
         "serve",
         "--node-id",
         "foreign",
+        // With the URL of the member, it would take itself for that member.
+        "--advertise",
+        "http://foreign.invalid:5000",
         "--listen",
         &listen,
         "--data-dir",

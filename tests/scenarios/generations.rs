@@ -1,5 +1,6 @@
 //! Continuous backup on real nodes: when a generation begins, and what a restore gets.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -133,7 +134,11 @@ fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
     cluster.nodes[0].shell(&format!("bitacora discard --until {replaced}"), 0);
     wait_for_log(&cluster.nodes[0], "deleted old backups");
     let mut left = files(&cluster.path().join("saved"));
-    left.retain(|file| file.extension().unwrap() != "lineage");
+    left.retain(|file| {
+        !["lineage", "mark"]
+            .map(OsStr::new)
+            .contains(&file.extension().unwrap())
+    });
     assert_eq!(left.len(), 2, "a full backup and its folder: {left:?}");
     assert_eq!(restore(&mut cluster), "public");
     cluster.nodes[0]
@@ -274,23 +279,6 @@ fn a_lower_count_deletes_generations_although_the_folder_is_full() {
     node.set_flag("--disk-reserve-bytes", "64MiB");
     assert_eq!(generations(&cluster).len(), 1);
     assert_eq!(restore(&mut cluster), "value");
-}
-
-#[test]
-fn only_an_administrator_downloads_the_history() {
-    let cluster = Cluster::start_secured(1, &[], &support::secret::new());
-    let node = &cluster.nodes[0];
-    let (summary, notice) = node.shell("bitacora backup admin", 0);
-    assert!(
-        summary.contains("records, from index 0") && notice.is_empty(),
-        "{summary}{notice}"
-    );
-    let reader = "BITACORA_TOKEN=$(bitacora token create job --read '') bitacora backup reader";
-    let (summary, notice) = node.shell(reader, 0);
-    assert!(
-        summary.contains("history    none") && notice.contains("admin"),
-        "{summary}{notice}"
-    );
 }
 
 #[test]

@@ -23,6 +23,16 @@ fn wait_for_conflict(node: &Node) -> String {
     command
 }
 
+/// An empty node would wait there, so it gets the folder only at its second start.
+fn start_empty_beside_the_backups(cluster: &mut Cluster) {
+    cluster.nodes[0].set_flag("--backup-dir", "elsewhere");
+    lose_disk(&mut cluster.nodes[0]);
+    cluster.wait_until_ready();
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.nodes[0].set_flag("--backup-dir", "saved");
+    restart(cluster);
+}
+
 fn restart(cluster: &mut Cluster) {
     cluster.nodes[0].start();
     cluster.wait_until_ready();
@@ -64,8 +74,7 @@ fn an_idle_cluster_contests_its_restored_copy_and_one_command_settles_it() {
 fn after_an_empty_start_the_refusal_has_the_command_that_restores_the_data() {
     let mut cluster = Cluster::start(1, &["--backup-dir", "saved", "--backup-interval", "1s"]);
     let last = save(&cluster, "data");
-    lose_disk(&mut cluster.nodes[0]);
-    cluster.wait_until_ready();
+    start_empty_beside_the_backups(&mut cluster);
     wait_until_saved(&cluster, 0);
     let node = &mut cluster.nodes[0];
     wait_for_conflict(node);
@@ -167,8 +176,7 @@ fn the_heads_stay_settled_without_the_old_key() {
     fs::write(&key_file, &old).unwrap();
     restart(&mut cluster);
     save(&cluster, "rejected");
-    lose_disk(&mut cluster.nodes[0]);
-    cluster.wait_until_ready();
+    start_empty_beside_the_backups(&mut cluster);
     save(&cluster, "chosen");
     let choose = wait_for_conflict(&cluster.nodes[0]);
     cluster.nodes[0].shell(&format!("{choose} --backup-key-file key"), 0);

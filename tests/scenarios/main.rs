@@ -18,10 +18,12 @@
 mod activity;
 mod availability;
 mod backup;
+mod backup_folder;
 mod bad_input;
 mod catch_up;
 mod cli;
 mod client_certificates;
+mod closed_access;
 mod connections;
 mod copies;
 mod covered_log;
@@ -29,6 +31,7 @@ mod credentials;
 #[cfg(target_os = "linux")]
 mod divergence;
 mod doctor;
+mod empty_nodes;
 mod etcd_options;
 mod etcd_watches;
 mod failover;

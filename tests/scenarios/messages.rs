@@ -139,8 +139,8 @@ fn a_valid_token_names_the_author_where_none_is_required() {
 
     node.shell("bitacora token revoke ana -m 'se marchó'", 0);
     assert_eq!(newest(node, "kind=token")["message"], "se marchó");
-    write(node, &put("/v1/kv/any", "2").token(&ana));
-    assert_eq!(newest(node, "key=any")["author"], "system:anonymous");
+    node.send(&put("/v1/kv/any", "2").token(&ana))
+        .expect_status(401);
 }
 
 #[test]

@@ -282,7 +282,7 @@ impl Credential {
 
 /// Every kind of token and of certificate.
 fn credentials(setup: &Setup) -> Vec<Credential> {
-    let rights = "certificates.app = { read = ['a', 'clave'], write = ['a', 'clave'] }";
+    let rights = "certificates = { app = { read = ['a', 'clave'], write = ['a', 'clave'] }, '*' = { read = [''], write = [''], metrics = true } }";
     setup.write("credentials.toml", rights);
     let certificate = |name, common_name| Credential {
         name,

@@ -1,5 +1,4 @@
 //! Upgrades from earlier releases, and data directories in a format that this release cannot read.
-//! The simulator tests that a leader does not upgrade the format before all members read it.
 
 use std::fs;
 use std::time::Duration;
@@ -121,7 +120,7 @@ fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
         let before = checksums(&node.data_dir);
         node.start_with_wrapper(&run_previous);
         assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 1);
-        wait_for_log(node, "the data directory has format 15");
+        wait_for_log(node, "the data directory has format 16");
         assert_eq!(checksums(&node.data_dir), before);
     }
 }

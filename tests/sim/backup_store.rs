@@ -28,27 +28,34 @@ struct Faults {
     /// seldom hit one.
     has_slow_full_backups: bool,
     late: Vec<LateFile>,
+    is_mounted: bool,
 }
 
 #[derive(Clone)]
 pub struct BackupStore {
     pub disk: MemDisk,
+    /// What the hosts find at [`FOLDER`] while the store is not mounted.
+    mount_point: MemDisk,
     faults: Arc<Mutex<Faults>>,
 }
 
 impl BackupStore {
     pub fn new(seed: u64) -> Self {
-        let disk = MemDisk::new();
-        disk.create_dir_all(Path::new(FOLDER)).unwrap();
-        disk.sync_dir(Path::new("/")).unwrap();
+        let [disk, mount_point] = [MemDisk::new(), MemDisk::new()];
+        for disk in [&disk, &mount_point] {
+            disk.create_dir_all(Path::new(FOLDER)).unwrap();
+            disk.sync_dir(Path::new("/")).unwrap();
+        }
         let faults = Faults {
             random: StdRng::seed_from_u64(seed),
             errors_per_mille: 0,
             has_slow_full_backups: false,
             late: Vec::new(),
+            is_mounted: true,
         };
         Self {
             disk,
+            mount_point,
             faults: Arc::new(Mutex::new(faults)),
         }
     }
@@ -64,6 +71,10 @@ impl BackupStore {
     /// So many of 1000 calls fail.
     pub fn set_errors(&self, per_mille: u32) {
         self.faults.lock().unwrap().errors_per_mille = per_mille;
+    }
+
+    pub fn set_mounted(&self, is_mounted: bool) {
+        self.faults.lock().unwrap().is_mounted = is_mounted;
     }
 
     pub fn set_slow_full_backups(&self, are_slow: bool) {
@@ -88,7 +99,11 @@ impl BackupStore {
         if faults.random.random_range(0..1000) < faults.errors_per_mille {
             return Err(io::Error::other("the store has failed"));
         }
-        Ok(&self.disk)
+        Ok(if faults.is_mounted {
+            &self.disk
+        } else {
+            &self.mount_point
+        })
     }
 
     fn times_out(&self, path: &Path) -> bool {

@@ -227,6 +227,10 @@ impl Simulation {
                 self.net.count("backups_refused_at_a_gap");
                 self.restore_to(Target::Index(last))
             }
+            // A leader has failed to upload the entries that it has inherited.
+            Err(Error::Incomplete { last, reason, .. }) if reason.contains("last leader began") => {
+                self.restore_to(Target::Index(last))
+            }
             restored => restored,
         };
         let restored = restored.map_err(|error| format!("{error}; saved is {saved:?}"))?;

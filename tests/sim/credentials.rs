@@ -1,5 +1,6 @@
 //! Checks on a cluster of its own that a declared token becomes valid, and that neither a power
-//! loss nor a snapshot revives it after its revocation.
+//! loss nor a snapshot revives it after its revocation. It is suspended while the files of a majority
+//! lack it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::plan::Plan;
 use crate::run::Simulation;
 
 pub const FILE: &str = "/credentials.toml";
+const DECLARATION: &[u8] = b"[tokens.app]\ntoken_file = 'app'\nwrite = ['app/']";
 const NODES: [usize; 3] = [0, 1, 2];
 
 impl Simulation {
@@ -55,17 +57,44 @@ impl Simulation {
         ensure(
             self.write_with(&revoked).await == 401,
             "a revoked token is valid again",
-        )
+        )?;
+        self.suspend_and_resume(&next).await
+    }
+
+    async fn suspend_and_resume(&mut self, token: &TokenText) -> Checked {
+        let first = self.random.random_range(0..NODES.len());
+        for (at, status) in [(first, 200), ((first + 1) % NODES.len(), 401)] {
+            self.hosts[at].disk.put(Path::new(FILE), b"");
+            self.wait_until(Duration::from_secs(5), |_| false).await;
+            let found = self.write_with(token).await;
+            ensure(
+                found == status,
+                &format!("a token that files lack gets {found}"),
+            )?;
+        }
+        for _ in 0..self.random.random_range(0..12) {
+            self.expect_write(&[0], SETUP_TIMEOUT).await?;
+        }
+        for at in NODES {
+            let tear = self.random_tear();
+            self.kill_node(at, tear).await;
+        }
+        self.bootstrap().await;
+        self.wait_until(Duration::from_secs(5), |_| false).await;
+        let found = self.write_with(token).await;
+        ensure(
+            found == 401,
+            &format!("a suspended token gets {found} after a restart"),
+        )?;
+        self.hosts[first].disk.put(Path::new(FILE), DECLARATION);
+        self.expect_valid(token).await
     }
 
     /// The secret comes from real random numbers, so it must not be part of an event.
     fn declare(&self, number: u64) -> TokenText {
         let token = TokenText::generate(TokenId::declared(number).get()).unwrap();
         for host in &self.hosts {
-            host.disk.put(
-                Path::new(FILE),
-                b"[tokens.app]\ntoken_file = 'app'\nwrite = ['app/']",
-            );
+            host.disk.put(Path::new(FILE), DECLARATION);
             host.disk.put(Path::new("/app"), token.as_str().as_bytes());
         }
         token

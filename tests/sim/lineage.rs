@@ -199,7 +199,7 @@ impl World {
         self.wait_until(CATCH_UP_TIMEOUT, |world| world.running[0].has_saved_all())
             .await;
         for _ in 0..STEPS {
-            self.step().await;
+            self.step().await?;
             for _ in 0..3 {
                 self.write().await;
                 let pause_ms = *[0, 300, 1500, 6000].choose(&mut self.random).unwrap();
@@ -213,7 +213,7 @@ impl World {
         self.check_recovery().await
     }
 
-    async fn step(&mut self) {
+    async fn step(&mut self) -> Checked {
         let errors_per_mille = *[0, 0, 0, 0, 30, 1000].choose(&mut self.random).unwrap();
         self.store.set_errors(errors_per_mille);
         let at = self.random.random_range(0..self.running.len().max(1));
@@ -226,7 +226,7 @@ impl World {
         self.net
             .record_event(&format!("lineage: {action:?} on cluster {at}"));
         match action {
-            Action::StartEmpty => drop(self.start(Start::Empty).await),
+            Action::StartEmpty => self.start_empty().await?,
             Action::Restore => drop(self.start(Start::Restore(None)).await),
             Action::RestoreToPoint => self.restore_to_point().await,
             Action::StartOldVolume => {
@@ -255,6 +255,31 @@ impl World {
             Action::Discard => self.discard(at).await,
             Action::Choose => drop(self.choose(at)),
         }
+        Ok(())
+    }
+
+    /// An empty node waits beside a head. So the cluster begins without backups, and then gets them.
+    async fn start_empty(&mut self) -> Checked {
+        let has_started = self.start(Start::Empty).await;
+        ensure(!has_started, "an empty node starts beside the backups")?;
+        let mut run = Simulation::new(Arc::new(Plan {
+            seed: self.random.random(),
+            has_backups: false,
+            has_backup_key: false,
+            ..self.plan.clone()
+        }));
+        let host = &mut run.hosts[0];
+        host.jump_clock(self.clock.wall_unix_ms() as i64 - host.clock().wall_unix_ms() as i64);
+        host.start(false, &self.store);
+        self.wait_until(START_TIMEOUT, |_| run.leader().is_some())
+            .await;
+        run.hosts[0].kill(TearPolicy::Everything).await;
+        let volume = Volume {
+            disk: run.hosts[0].disk.clone(),
+            is_abandoned: false,
+        };
+        self.start(Start::Volume(volume)).await;
+        Ok(())
     }
 
     /// Returns whether the cluster has started. It is then the last of `running`.

@@ -32,6 +32,7 @@ mod disk_faults;
 mod disk_rollback;
 mod documents;
 mod etcd;
+mod founder;
 mod gray_failures;
 mod history;
 mod history_model;
@@ -57,7 +58,7 @@ mod secrets;
 mod stream;
 mod tables;
 mod token_client;
-mod upgrade;
+mod unmounted;
 mod wal_driver;
 mod watcher;
 
@@ -78,7 +79,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 77] = [
+const REQUIRED_COUNTERS: [&str; 78] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -110,7 +111,6 @@ const REQUIRED_COUNTERS: [&str; 77] = [
     "etcd_audits",
     "etcd_elections",
     "etcd_watches",
-    "upgrades_refused",
     "disk_rollbacks_detected",
     "forwarded",
     "streams_broken",
@@ -139,6 +139,8 @@ const REQUIRED_COUNTERS: [&str; 77] = [
     "lineage_choices",
     "lineage_restore_points",
     "copies",
+    "founders",
+    "unmounted shares",
     "declared tokens",
     "secrets_changed",
     "tokens_revoked",

@@ -41,6 +41,8 @@ pub struct Plan {
     /// Whether nodes write a journal, and the first node is the preferred leader.
     pub is_legacy_mode: bool,
     pub has_credentials_file: bool,
+    /// Whether the first node has neither `peers` nor `join`.
+    pub has_lone_founder: bool,
     /// Whether the leader writes backups to a store that fails.
     pub has_backups: bool,
     /// A real file, outside the simulated disks.
@@ -263,6 +265,7 @@ impl Plan {
             has_secret: seed % 3 == 1,
             is_legacy_mode: seed % 5 == 2,
             has_credentials_file: false,
+            has_lone_founder: false,
             // Half of these runs have discards, after which a generation begins.
             has_backups: seed % 4 < 2,
             restore_from: None,
@@ -319,7 +322,9 @@ impl Plan {
             .filter(|other| *other != at)
             .map(Self::url)
             .collect();
-        let bootstrap = if at < self.initial_members && !joins {
+        let bootstrap = if at == 0 && self.has_lone_founder {
+            Bootstrap::SingleNode
+        } else if at < self.initial_members && !joins {
             Bootstrap::Static {
                 members: (0..self.initial_members).map(member).collect(),
                 join_urls: others,

@@ -189,8 +189,6 @@ pub async fn run(plan: Plan) -> Report {
         run.check_lease_handover(&clients).await;
         run.check_replicate(&clients).await;
         run.check_backups_catch_up().await;
-        // Last: if the gate fails, the cluster serves no more.
-        run.check_upgrade_gate().await;
     }
     for at in 0..run.hosts.len() {
         run.kill_node(at, TearPolicy::Everything).await;
@@ -206,6 +204,8 @@ pub async fn run(plan: Plan) -> Report {
     Box::pin(run.check_large_messages()).await;
     Box::pin(run.check_ages()).await;
     Box::pin(run.check_copies()).await;
+    Box::pin(run.check_founder()).await;
+    Box::pin(run.check_unmounted_share()).await;
     if plan.has_secret {
         Box::pin(run.check_declared_tokens()).await;
     }

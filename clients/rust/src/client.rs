@@ -158,17 +158,18 @@ impl Response {
 
 impl Client {
     /// A client for the nodes in the variable `BITACORA_URL`, separated by commas; without it, for
-    /// those that `bitacora up` starts, or with a token for the first of them.
+    /// those that `bitacora up` starts. A token needs that variable.
     /// [`Credentials::from_env`] supplies the credentials.
     /// Each request takes at most 10 seconds.
     ///
     /// # Errors
-    /// Fails like [`Credentials::from_env`] and [`Client::with_credentials`].
+    /// Fails like [`Credentials::from_env`] and [`Client::with_credentials`], and if there is a token
+    /// but no URL.
     pub fn connect() -> Result<Self, Error> {
         let credentials = Credentials::from_env()?;
         match env_var("BITACORA_URL") {
             Some(urls) => Self::with_credentials(urls.split(','), TIMEOUT, credentials),
-            None => Self::with_credentials(default_urls(&credentials), TIMEOUT, credentials),
+            None => Self::with_credentials(default_urls(&credentials)?, TIMEOUT, credentials),
         }
     }
 
@@ -784,14 +785,31 @@ pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
     urls.len() > 1 && !authorities.eq(LOCAL_NODES.split(','))
 }
 
-/// The nodes for a client that names none. A token goes only to the default port of a node, because
-/// any user of this machine may listen on the others.
-pub fn default_urls(credentials: &Credentials) -> Vec<String> {
-    let mut urls: Vec<_> = LOCAL_NODES.split(',').map(str::to_owned).collect();
-    if credentials.token.is_some() {
-        urls.truncate(1);
+/// The nodes for a client that names none: those of `bitacora up`, or with a token the [`own_node`].
+///
+/// # Errors
+/// [`Error::NotSent`] if there is a token, but no such node. Any user of this machine may listen on
+/// a port that is only guessed.
+pub fn default_urls(credentials: &Credentials) -> Result<Vec<String>, Error> {
+    if credentials.token.is_none() {
+        return Ok(LOCAL_NODES.split(',').map(str::to_owned).collect());
     }
-    urls
+    let reason = "there is a token, but no URL, and a token goes to no address that is only guessed. \
+                  Name the nodes, as in BITACORA_URL=127.0.0.1:5000";
+    let node = own_node().ok_or_else(|| Error::NotSent(reason.to_owned()))?;
+    Ok(vec![node])
+}
+
+/// The node that the variable `BITACORA_LISTEN` names, as it does in the container of a node.
+pub fn own_node() -> Option<String> {
+    let mut address: SocketAddr = env_var("BITACORA_LISTEN")?.parse().ok()?;
+    if address.ip().is_unspecified() {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    Some(address.to_string())
 }
 
 /// What follows the scheme of a URL, like `host1:5000`.

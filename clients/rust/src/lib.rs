@@ -26,6 +26,7 @@ pub use request::Request;
 pub mod tools {
     pub use crate::client::{
         Download, LOCAL_NODES, RawResponse, authority, default_urls, is_explicit_node_list,
+        own_node,
     };
     pub use crate::error::group_by_cause;
     pub use crate::feed::{HISTORY_ID_HEADER, ResumableStream, StreamEvent};

@@ -62,7 +62,6 @@ error_codes! {
     NotJson = 400 "not_json" "The value is not JSON";
     NotLeader = 307 "not_leader" "Another node leads";
     NotReady = 503 "not_ready" "This node is not ready";
-    NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";
     OtherHistory = 410 "other_history" "The index belongs to another cluster";
     Overloaded = 503 "overloaded" "The node is overloaded";
     PermissionDenied = 403 "permission_denied" "The token does not allow this";

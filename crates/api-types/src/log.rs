@@ -26,6 +26,7 @@ string_enum! {
         Leader = "leader",
         Membership = "membership",
         Restore = "restore",
+        Withheld = "withheld",
     }
 }
 

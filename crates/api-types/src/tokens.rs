@@ -79,6 +79,8 @@ pub struct Token {
     pub created_by: Option<String>,
     /// The administrator who has accepted a token of `system:anonymous`.
     pub kept_by: Option<String>,
+    /// True while a declared token is refused, because the credentials files lack it.
+    pub suspended: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -16,6 +16,7 @@
 //! # Invariants
 //! - A file gets its name only when it is complete.
 //! - An error of the disk or the network is never taken for a corrupt backup or an empty folder.
+//! - Nothing counts as saved in a folder that is not the one of its cluster.
 //! - A restore of a folder has each entry that a leader has reported as saved there, or fails,
 //!   unless somebody has chosen an earlier point or another head.
 
@@ -31,7 +32,7 @@ mod schedule;
 use std::io;
 
 use bitacora_state::snapshot::SnapshotError;
-use bitacora_types::Index;
+use bitacora_types::{ClusterId, Index};
 
 pub use self::catalog::{Branch, Catalog, GenerationSummary, Standing};
 pub use self::folder::{Access, Folder, Listing, Object, PROBE_PREFIX, Uploaded};
@@ -67,6 +68,12 @@ pub enum Error {
         reason: String,
         alternatives: Vec<Alternative>,
     },
+    /// The location is not the folder that this cluster has used.
+    #[error(
+        "{name} is not the backup folder of this cluster, so nothing is saved. If it is a share, mount \
+         it. To begin a new folder there, run `bitacora backup init {name} --cluster {cluster}`"
+    )]
+    OtherFolder { name: String, cluster: ClusterId },
     /// The listing has succeeded, and is empty.
     #[error("there is no backup at {name}")]
     Empty { name: String },

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use bitacora_client::tools::{authority, default_urls};
+use bitacora_client::tools::{LOCAL_NODES, authority, default_urls, own_node};
 use bitacora_client::{Credentials, Error};
 use bitacora_os::disk::{SystemDisk, read_file, replace_file};
 use bitacora_security::secret::Secret;
@@ -29,12 +29,15 @@ pub(super) struct SavedLogin {
     pub(super) ca: Option<String>,
 }
 
-pub(super) fn urls_or_default(mut urls: Vec<String>, credentials: &Credentials) -> Vec<String> {
+pub(super) fn urls_or_default(
+    mut urls: Vec<String>,
+    credentials: &Credentials,
+) -> Result<Vec<String>, Error> {
     urls.retain(|url| !url.is_empty());
     if urls.is_empty() {
         return default_urls(credentials);
     }
-    urls
+    Ok(urls)
 }
 
 /// The directory of the login.
@@ -135,11 +138,25 @@ pub(super) fn resolve_urls_and_credentials(
         None => Ok(Credentials::default()),
     };
     let from_env = Credentials::from_env()?;
-    let login = match config_dir() {
-        Some(config_dir) => SavedLogin::load(&config_dir)?,
-        None => None,
-    };
-    merge_sources(named, from_env, login, from_node_secret)
+    merge_sources(named, from_env, load_login()?, from_node_secret)
+}
+
+/// Like [`resolve_urls_and_credentials`], for the node on this machine.
+pub(super) fn resolve_own_node() -> Result<(Vec<String>, Credentials), Error> {
+    if let Some(node) = own_node() {
+        return resolve_urls_and_credentials(&[node]);
+    }
+    let guessed: Vec<_> = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
+    let (urls, credentials) = resolve_urls_and_credentials(&guessed)?;
+    let is_logged_in = load_login()?.is_some_and(|login| login.urls_for(&guessed).is_some());
+    if credentials.token.is_some() && !is_logged_in {
+        return Ok((default_urls(&credentials)?, credentials));
+    }
+    Ok((urls, credentials))
+}
+
+fn load_login() -> Result<Option<SavedLogin>, Error> {
+    config_dir().map_or(Ok(None), |config_dir| SavedLogin::load(&config_dir))
 }
 
 /// Combines the sources of credentials. The environment has precedence. The rest comes from the
@@ -160,7 +177,7 @@ fn merge_sources(
         token: from_env.token.or(fallback.token),
         ca: from_env.ca.or(fallback.ca),
     };
-    Ok((urls_or_default(urls, &credentials), credentials))
+    Ok((urls_or_default(urls, &credentials)?, credentials))
 }
 
 /// The admin token and the CA of the secret in a file.
@@ -235,9 +252,12 @@ mod tests {
 
     #[test]
     fn falls_back_to_local_node_secret() {
-        let found = merge_sources(Vec::new(), Credentials::default(), None, || {
-            Ok(credentials("node"))
-        })
+        let found = merge_sources(
+            vec!["host1:5000".into()],
+            Credentials::default(),
+            None,
+            || Ok(credentials("node")),
+        )
         .unwrap();
         assert_eq!(found.1, credentials("node"));
     }
@@ -245,13 +265,12 @@ mod tests {
     #[test]
     fn a_token_goes_to_no_port_that_is_only_guessed() {
         let urls = |from_env, from_node| {
-            let (urls, _) = merge_sources(Vec::new(), from_env, None, || Ok(from_node)).unwrap();
-            urls
+            merge_sources(Vec::new(), from_env, None, || Ok(from_node)).map(|(urls, _)| urls)
         };
         let none = Credentials::default;
-        assert_eq!(urls(none(), none()).len(), 3);
-        assert_eq!(urls(credentials("variable"), none()), ["127.0.0.1:5000"]);
-        assert_eq!(urls(none(), credentials("node")), ["127.0.0.1:5000"]);
+        assert_eq!(urls(none(), none()).unwrap().len(), 3);
+        assert!(urls(credentials("variable"), none()).is_err());
+        assert!(urls(none(), credentials("node")).is_err());
     }
 
     #[test]

@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// `bitacora login`.
 #[derive(Debug, clap::Args)]
 pub struct LoginArgs {
-    /// Node URLs of the cluster [default: 127.0.0.1:5000]
+    /// Node URLs of the cluster, like 127.0.0.1:5000
     #[arg(env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
     /// Derive the admin token and CA from this cluster secret instead of reading a token from stdin
@@ -56,7 +56,7 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
             ca: args.ca.as_deref().map(read_text).transpose()?,
         },
     };
-    let urls = urls_or_default(args.urls, &credentials);
+    let urls = urls_or_default(args.urls, &credentials)?;
     let client = Client::with_credentials(urls, TIMEOUT, credentials)?;
     let response = request_own_token(&client).await?;
     let token: bitacora_api_types::Token = response.json()?;

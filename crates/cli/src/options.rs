@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bitacora_client::tools::{LOCAL_NODES, ResumableStream, StreamEvent, is_explicit_node_list};
-use bitacora_client::{Client, Error, Request, Response};
+use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
+use bitacora_client::{Client, Credentials, Error, Request, Response};
 use bitacora_types::{Message, NodeUrl, parse_duration};
 use serde::de::DeserializeOwned;
 
-use super::credentials::resolve_urls_and_credentials;
+use super::credentials::{resolve_own_node, resolve_urls_and_credentials};
 use super::curl::curl_command;
 use super::error::CliError;
 use super::exit::Exit;
@@ -85,7 +85,7 @@ impl PrefixArgs {
 #[command(next_help_heading = "Connection and output")]
 pub struct ClientArgs {
     /// Comma-separated node URLs, tried in order [default: from `bitacora login`, else the nodes of
-    /// `bitacora up`; with a token, only 127.0.0.1:5000]
+    /// `bitacora up`. A token needs a URL]
     #[arg(
         long = "url",
         env = "BITACORA_URL",
@@ -138,13 +138,11 @@ impl ClientArgs {
     pub fn single_node_client(&self) -> Result<Client, Error> {
         let is_named = self.urls.iter().any(|url| !url.is_empty());
         // The login may be for nodes of other machines.
-        let first_local = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
-        let named = if is_named {
-            self.urls.clone()
+        let client = if is_named {
+            self.client()?
         } else {
-            first_local
+            connect(resolve_own_node()?, self.timeout)?
         };
-        let client = build_client(&named, self.timeout)?;
         if is_explicit_node_list(client.urls()) {
             return Ok(client);
         }
@@ -229,7 +227,13 @@ impl ClientArgs {
 /// Returns [`Error::NotSent`] if a URL is invalid, if the saved login is corrupt, or if the
 /// credentials cannot be read or are invalid.
 pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error> {
-    let (urls, credentials) = resolve_urls_and_credentials(named)?;
+    connect(resolve_urls_and_credentials(named)?, timeout)
+}
+
+fn connect(
+    (urls, credentials): (Vec<String>, Credentials),
+    timeout: Duration,
+) -> Result<Client, Error> {
     Ok(Client::with_credentials(urls, timeout, credentials)?
         .with_warning_handler(output::print_stderr))
 }

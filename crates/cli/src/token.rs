@@ -320,6 +320,9 @@ fn row(token: &Token) -> Vec<String> {
     if token.admin {
         flags.push("admin");
     }
+    if token.suspended == Some(true) {
+        flags.push("suspended");
+    }
     let cell = |text: String| {
         if text.is_empty() {
             "-".to_owned()

@@ -1,4 +1,4 @@
-//! The syntax of `credentials_file`, which `docs/guides/security.md` describes.
+//! The syntax of `credentials_file`, which `docs/security.md` describes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,20 +41,23 @@ pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
         tokens,
         certificates,
     } = toml::from_str(text).map_err(|error| describe_syntax_error(text, &error))?;
-    if !certificates.contains_key("*")
-        && let Some(name) = certificates.keys().find(|name| name.contains('*'))
-    {
-        return Err(format!(
-            "{name:?} is not a pattern; add [certificates.\"*\"] for all other names"
-        ));
-    }
+    let has_rule_for_others = certificates.is_empty() || certificates.contains_key("*");
     let certificates = certificates.into_iter().map(|(name, table)| {
         certificate(&name, table).map_err(|why| format!("[certificates.{name:?}]: {why}"))
     });
     let tokens = tokens.into_iter().map(|(name, table)| {
         token(&name, table).map_err(|why| format!("[tokens.{name:?}]: {why}"))
     });
-    certificates.chain(tokens).collect()
+    let declarations = certificates.chain(tokens).collect::<Result<_, _>>()?;
+    if !has_rule_for_others {
+        return Err(
+            "a file with certificates must say what all others may do, and a name is no pattern. \
+             To refuse them, add an empty table [certificates.\"*\"]. To allow them all keys, give \
+             that table read = [\"\"], write = [\"\"] and metrics = true"
+                .to_owned(),
+        );
+    }
+    Ok(declarations)
 }
 
 fn describe_syntax_error(text: &str, error: &toml::de::Error) -> String {
@@ -157,7 +160,8 @@ mod tests {
                 "[tokens.a]\nadmin = true",
                 "[tokens.\"a\"]: expected token_file",
             ),
-            ("[certificates.'*.com']", "not a pattern"),
+            ("[certificates.'*.com']", "a name is no pattern"),
+            ("[certificates.a]", "must say what all others may do"),
             ("[tokens.admin]\ntoken_file = 'a'", "reserved"),
             ("[tokens.'cert:a']\ntoken_file = 'a'", "[tokens.\"cert:a\"]"),
         ] {

@@ -227,7 +227,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("credentials_file", "\"\"", "FILE",
         Text(|draft, text| { draft.credentials_file = optional_path(text); Ok(()) }),
         "TOML file that declares tokens, and the rights of client certificates \
-         (docs/guides/security.md). Reloaded when it changes."),
+         (docs/security.md). Reloaded when it changes."),
     row("heartbeat_interval", "\"100ms\"", "DURATION",
         Time(1, HOUR_MS, |draft, time| draft.timing.heartbeat_interval = time),
         "Interval between leader heartbeats. Must be less than half of \
@@ -297,7 +297,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         Text(|draft, text| { draft.backups.dir = optional_location(text)?; Ok(()) }),
         "Folder for scheduled backups, written by the leader: s3://BUCKET/PATH, gs://BUCKET/PATH, \
          az://CONTAINER/PATH, or a directory on another disk than data_dir. Set it on all nodes. \
-         Empty: no backups."),
+         Without restore_from, no new cluster starts beside the backups of another one. Empty: no \
+         backups."),
     row("backup_interval", "\"10s\"", "DURATION",
         Time(1000, 8760 * HOUR_MS, |draft, time| draft.backups.interval = time),
         "Interval at which the leader uploads the new entries, if there are any. A restore may \

@@ -206,7 +206,7 @@ pub fn write_new_cluster(
             name: target.name.clone(),
             url: target.url.clone(),
         }],
-        format: Format::TIMELINES,
+        format: Format::NEWEST,
     };
     let node = FirstNode {
         log_dir: target.log_dir,

@@ -345,7 +345,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: vec![member(1, "node1", 5000), member(2, "node2", 5001)],
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         }
     }
 

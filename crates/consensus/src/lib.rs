@@ -22,7 +22,6 @@
 //! | `control` | RPCs between nodes outside of raft |
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
 //! | `health` | one value for all that is wrong with this node |
-//! | `upgrade` | newer formats of entries, once all members know them |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `repair` | scrubs the tables, and repairs them from other members |
 //! | `fuzzing` | what the fuzzer checks |
@@ -52,7 +51,6 @@ mod retention;
 pub mod spans;
 mod status;
 pub mod transcript;
-mod upgrade;
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
@@ -247,6 +245,10 @@ impl Consensus {
             return Err(ProposeError::Unknown(
                 "the leader's state is corrupt".to_owned(),
             ));
+        }
+        if self.cluster.is_claimed() {
+            let why = "this node stops, because it is a member of another cluster";
+            return Err(ProposeError::Unknown(why.to_owned()));
         }
         Ok(committed)
     }

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Refusal, RefusalReason};
 
 /// Magic and version.
-pub(crate) const MAGIC: &[u8; 4] = b"BPM\x04";
+pub(crate) const MAGIC: &[u8; 4] = b"BPM\x05";
 pub(crate) const OTHER_RELEASE: &str = "the releases of the two nodes cannot work together; stop all \
                                         nodes, and start them with the same release";
 /// Bytes before the body.

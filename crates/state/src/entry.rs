@@ -113,7 +113,8 @@ const fn is_proposed_by_cluster(action: &Action) -> bool {
     match action {
         Action::Expiry | Action::Upgrade(_) | Action::Retention { .. } => true,
         Action::Token { action, .. } => {
-            matches!(action, TokenAction::Expire | TokenAction::Declare)
+            use TokenAction::{Declare, Expire, Resume, Suspend};
+            matches!(action, Expire | Declare | Suspend | Resume)
         }
         _ => false,
     }
@@ -199,6 +200,8 @@ pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
         TokenChange::Declare { .. } => TokenAction::Declare,
         TokenChange::Expire { .. } => TokenAction::Expire,
         TokenChange::Keep { .. } => TokenAction::Keep,
+        TokenChange::Suspend { .. } => TokenAction::Suspend,
+        TokenChange::Resume { .. } => TokenAction::Resume,
     };
     let (name, rights) = match change {
         TokenChange::Create(new) => (Some(new.name.clone()), Some(&new.rights)),
@@ -207,7 +210,9 @@ pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
         }
         TokenChange::Renew { id, .. }
         | TokenChange::Expire { id, .. }
-        | TokenChange::Keep { id, .. } => match state.token(*id) {
+        | TokenChange::Keep { id, .. }
+        | TokenChange::Suspend { id }
+        | TokenChange::Resume { id } => match state.tokens.by_id.get(id) {
             Some(token) => (Some(token.name.clone()), Some(&token.rights)),
             None => (None, None),
         },

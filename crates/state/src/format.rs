@@ -3,7 +3,8 @@
 use std::fmt;
 
 /// The number of a data format. Each release reads the formats from [`Format::OLDEST`] to
-/// [`Format::NEWEST`]. A leader proposes a command only if all members read its format.
+/// [`Format::NEWEST`]. The first entry of each leader raises its cluster to the newest one, so
+/// nodes that cannot read that are refused as peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Format(u8);
 
@@ -20,8 +21,7 @@ impl Format {
     pub const ANNOTATIONS: Self = Self::RETENTION;
     /// It also adds the record of a restore, and the history in a backup.
     pub const RESTORES: Self = Self::RETENTION;
-    /// Adds timelines. The first entry of each leader has this format, so nodes that cannot read it
-    /// are refused as peers.
+    /// Adds timelines.
     pub const TIMELINES: Self = Self(15);
     /// The same format adds the maker of a token.
     pub const TOKEN_MAKERS: Self = Self::TIMELINES;
@@ -29,8 +29,10 @@ impl Format {
     pub const JSON_KEYS: Self = Self::TIMELINES;
     /// It also adds spared changes, erasures, and the eviction of expired results.
     pub const KEY_HISTORY: Self = Self::TIMELINES;
+    /// Adds suspended tokens, and records that a backup has withheld.
+    pub const SUSPENSIONS: Self = Self(16);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self::TIMELINES;
+    pub const NEWEST: Self = Self::SUSPENSIONS;
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

@@ -6,7 +6,7 @@ use crate::dedup::record_digest;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView, entry_digest};
 use crate::leases::lease_digest;
 use crate::record::HistoryItem;
-use crate::tokens::{token_digest, tombstone_digest};
+use crate::tokens::{suspension_digest, token_digest, tombstone_digest};
 
 /// Something has changed in memory without a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -90,10 +90,12 @@ impl StateView {
             .tokens()
             .map(|(id, token)| token_digest(token.created, &token.encoded(id)));
         let tombstones = self.tokens.tombstones.iter().copied().map(tombstone_digest);
+        let suspensions = self.tokens.suspended.iter().copied().map(suspension_digest);
         let mut sum = writes
             .chain(leases)
             .chain(tokens)
             .chain(tombstones)
+            .chain(suspensions)
             .fold(0, u128::wrapping_add);
         for (key, entry) in self.iter() {
             sum = sum.wrapping_add(checked_digest(key, entry)?);

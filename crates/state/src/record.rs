@@ -124,6 +124,19 @@ pub enum Action {
         voters: Vec<NodeName>,
         learners: Vec<NodeName>,
     },
+    /// Stands for a record that the backup of this cluster has lacked, because its token was not
+    /// allowed to see it.
+    Withheld,
+}
+
+impl Action {
+    /// Whether only an administrator may see its record.
+    pub const fn needs_admin(&self) -> bool {
+        matches!(
+            self,
+            Self::Token { .. } | Self::Membership { .. } | Self::Withheld
+        )
+    }
 }
 
 names! {
@@ -136,6 +149,8 @@ names! {
         Expire = "expire",
         Declare = "declare",
         Keep = "keep",
+        Suspend = "suspend",
+        Resume = "resume",
     }
 }
 

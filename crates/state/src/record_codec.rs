@@ -43,6 +43,7 @@ const ACTION_RESTORE: u8 = 15;
 const ACTION_DISCARD_WITH_MAKERS: u8 = 16;
 const ACTION_SPARING_RETENTION: u8 = 17;
 const ACTION_ERASE: u8 = 18;
+const ACTION_WITHHELD: u8 = 19;
 
 // The flags that say which entries a change has.
 const HAS_BEFORE: u8 = 1;
@@ -212,6 +213,7 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
         Action::Compaction => out.put_u8(ACTION_COMPACTION),
         Action::Read => out.put_u8(ACTION_READ),
         Action::Cancel => out.put_u8(ACTION_CANCEL),
+        Action::Withheld => out.put_u8(ACTION_WITHHELD),
         Action::Upgrade(format) => out.put_slice(&[ACTION_UPGRADE, format.get()]),
         Action::Token {
             action,
@@ -281,6 +283,7 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
         ACTION_COMPACTION => Action::Compaction,
         ACTION_READ => Action::Read,
         ACTION_CANCEL => Action::Cancel,
+        ACTION_WITHHELD => Action::Withheld,
         ACTION_UPGRADE => Action::Upgrade(Format::new(input.try_get_u8().ok()?)),
         kind @ (ACTION_TOKEN | ACTION_TOKEN_WITH_RIGHTS) => Action::Token {
             action: get_one_of(input, TokenAction::ALL, TokenAction::as_str)?,

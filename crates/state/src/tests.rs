@@ -1973,6 +1973,8 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
             .prop_map(|(old, old_expiry, new)| TokenChange::Rotate { old, old_expiry, new }),
         1 => name().prop_map(|name| TokenChange::Revoke { name }),
         1 => (any_token(), name()).prop_map(|(id, by)| TokenChange::Keep { id, by: by.into() }),
+        1 => any_token().prop_map(|id| TokenChange::Suspend { id }),
+        1 => any_token().prop_map(|id| TokenChange::Resume { id }),
         1 => any_token().prop_map(|id| TokenChange::Expire { id, expires_unix_ms: 1 }),
     ]
 }

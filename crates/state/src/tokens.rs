@@ -14,6 +14,7 @@
 //! - TN6 A client certificate has the rights that are declared for its name, or else for `*`.
 //!   Without any, it allows everything except administration.
 //! - TN7 The makers of a token begin with the makers of the token that has made it.
+//! - TN8 A suspended token allows nothing. Only a declared token is suspended, and no certificate.
 
 use std::sync::Arc;
 
@@ -128,9 +129,11 @@ pub(super) struct Tokens {
     pub(super) by_name: OrdSet<NameKey>,
     /// The declared tokens that were removed (TN5).
     pub(super) tombstones: OrdSet<TokenId>,
+    /// The tokens in `by_id` that are suspended (TN8).
+    pub(super) suspended: OrdSet<TokenId>,
     /// Sum of the lengths of all encoded tokens.
     total_bytes: u64,
-    /// Wrapping sum of the hashes of all tokens and tombstones.
+    /// Wrapping sum of the hashes of all tokens, tombstones and suspensions.
     digest_sum: u128,
 }
 
@@ -177,6 +180,8 @@ impl Tokens {
                 expires_unix_ms,
             } => self.expire(id, expires_unix_ms),
             TokenChange::Keep { id, by } => self.keep(id, by, makers),
+            TokenChange::Suspend { id } => self.suspend(id),
+            TokenChange::Resume { id } => self.resume(id),
         }
     }
 
@@ -335,6 +340,27 @@ impl Tokens {
         TokenOutcome::Applied
     }
 
+    /// Also used to load a snapshot.
+    pub(super) fn suspend(&mut self, id: TokenId) -> TokenOutcome {
+        let token = self.by_id.get(&id).filter(|_| id.is_declared());
+        if token.is_none_or(|token| token.name.is_certificate()) {
+            return TokenOutcome::NotFound;
+        }
+        if self.suspended.insert(id).is_some() {
+            return TokenOutcome::Exists;
+        }
+        self.digest_sum = self.digest_sum.wrapping_add(suspension_digest(id));
+        TokenOutcome::Applied
+    }
+
+    fn resume(&mut self, id: TokenId) -> TokenOutcome {
+        if self.suspended.remove(&id).is_none() {
+            return TokenOutcome::NotFound;
+        }
+        self.digest_sum = self.digest_sum.wrapping_sub(suspension_digest(id));
+        TokenOutcome::Applied
+    }
+
     fn is_newest(&self, id: TokenId) -> bool {
         self.by_id
             .get(&id)
@@ -395,6 +421,7 @@ impl Tokens {
     pub(super) fn drop_all(&mut self) {
         for (id, token) in self.by_id.clone() {
             if !token.name.is_certificate() {
+                self.resume(id);
                 self.take(id);
             }
         }
@@ -402,6 +429,7 @@ impl Tokens {
 
     /// Removes a token for good: a declared one leaves a tombstone (TN5).
     fn remove(&mut self, id: TokenId) {
+        self.resume(id);
         let existed = self.take(id).is_some();
         if existed && id.is_declared() {
             self.add_tombstone(id);
@@ -432,6 +460,10 @@ fn is_declared(token: &NewToken) -> bool {
 
 pub(super) fn tombstone_digest(id: TokenId) -> u128 {
     xxh3_128(&id.get().to_le_bytes())
+}
+
+pub(super) fn suspension_digest(id: TokenId) -> u128 {
+    xxh3_128(&[b"suspended".as_slice(), &id.get().to_le_bytes()].concat())
 }
 
 pub(super) fn token_digest(created: Index, encoded: &[u8]) -> u128 {

@@ -84,9 +84,17 @@ impl StateView {
         self.leases.lease_keys(lease)
     }
 
-    /// A token, if it exists.
+    /// A token, if it exists and is not suspended.
     pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
-        self.tokens.by_id.get(&id)
+        self.tokens
+            .by_id
+            .get(&id)
+            .filter(|_| !self.is_suspended(id))
+    }
+
+    /// Whether a token exists, but allows nothing (TN8). Only [`Self::token`] hides it.
+    pub fn is_suspended(&self, id: TokenId) -> bool {
+        self.tokens.suspended.contains(&id)
     }
 
     /// How many tokens there are.
@@ -97,7 +105,7 @@ impl StateView {
     /// The newest token with this name.
     pub fn newest_token(&self, name: &TokenName) -> Option<(TokenId, &Arc<Token>)> {
         let id = self.tokens.named(&name.clone().into()).next_back()?;
-        Some((id, self.token(id)?))
+        Some((id, self.tokens.by_id.get(&id)?))
     }
 
     /// The tokens in the order of their names. Of one name, the oldest is first.
@@ -105,7 +113,7 @@ impl StateView {
         self.tokens
             .by_name
             .iter()
-            .filter_map(|key| Some((key.id, self.token(key.id)?)))
+            .filter_map(|key| Some((key.id, self.tokens.by_id.get(&key.id)?)))
     }
 
     /// What declaring this token would do.

@@ -333,6 +333,8 @@ table! {
         backup_heads: Gauge [] = "bitacora_backup_heads"
             "On the leader, the number of heads in `backup_dir`, with its own even if that was \
              rejected; otherwise 0. Above 1, a restore refuses, or takes another cluster.";
+        backup_folder_missing: Gauge [] = "bitacora_backup_folder_missing"
+            "1 if `backup_dir` is not the folder of this cluster, as when a share is not mounted.";
         backup_interval: Gauge [] = "bitacora_backup_interval_seconds"
             "The option `backup_interval`; 0 without `backup_dir`.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"

@@ -23,13 +23,14 @@ scaleCheck:
 # release contains it. Empty, for tests: the nodes need the option BITACORA_INSECURE=all.
 existingSecret: bitacora
 
-# Declared tokens (docs/guides/security.md). Each Secret has the output of `bitacora token generate` in
-# the key `token`. The name admin is reserved. Removing an entry does not revoke its token.
+# Declared tokens (docs/security.md). Each Secret has the output of `bitacora token generate` in
+# the key `token`. The name admin is reserved. Removing an entry suspends its token.
 #   app: {existingSecret: app-token, read: [app/], write: [app/]}
 tokens: {}
 # The rights of client certificates, by common name; they need the option BITACORA_CLIENT_CA. Other
-# names have the rights of "*", and without it may read and write all keys.
+# names have the rights of "*", which is then required. Without any entry, all may read and write all keys.
 #   patroni: {read: [/service/], write: [/service/]}
+#   "*": {}
 certificates: {}
 
 # Environment variables of all nodes (docs/reference/options.md). A change replaces the pods one by one.
@@ -39,7 +40,7 @@ options:
 # More variables, as in a container's `env`.
 extraEnv: []
 
-# Continuous backups (docs/guides/backup.md).
+# Continuous backups (docs/backups.md).
 backup:
   # s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, or a directory in extraVolumeMounts that
   # all pods share. Give each cluster its own. Empty: no backups.
@@ -57,7 +58,7 @@ backup:
 
 # If all pods start with empty volumes, and one of the two URLs is set, the cluster starts from a backup.
 restore:
-  # Without it, a lost cluster returns empty, and its backups become a second head in backup.url.
+  # Without it, empty pods wait if backup.url has backups.
   enabled: true
   # A backup, a snapshot of etcd, or a folder. Empty: the only head in backup.url, and an
   # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.

@@ -110,6 +110,8 @@ spec:
               value: 0.0.0.0:5000
             - name: BITACORA_CLUSTER_SECRET_FILE
               value: /etc/bitacora/cluster.secret
+            - name: BITACORA_CREDENTIALS_FILE
+              value: /etc/bitacora-credentials/credentials.toml
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
             # For nodes that require no token: the names of the services and of this pod, and those
@@ -203,6 +205,9 @@ spec:
             - name: secret
               mountPath: /etc/bitacora
               readOnly: true
+            - name: credentials
+              mountPath: /etc/bitacora-credentials
+              readOnly: true
       volumes:
         # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
@@ -211,6 +216,13 @@ spec:
             secretName: bitacora
             # Only for the group that fsGroup names.
             defaultMode: 0440
+        # A missing Secret of one client does not stop the nodes. `bitacora doctor` reports it.
+        - name: credentials
+          projected:
+            defaultMode: 0440
+            sources:
+              - configMap:
+                  name: bitacora-credentials
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -212,10 +212,7 @@ impl Access {
     /// Whether the client may see a part of a record.
     pub(crate) fn may_see(&self, item: &HistoryItem) -> bool {
         let header = item.header();
-        let needs_admin = matches!(
-            header.action,
-            Action::Token { .. } | Action::Membership { .. }
-        );
+        let needs_admin = header.action.needs_admin();
         let token = match self {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => return true,
             Self::Anonymous => return false,

@@ -7,8 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
-use bitacora_state::StateView;
-use bitacora_state::command::{Format, Principal};
+use bitacora_state::command::Principal;
 use bitacora_types::{PrincipalName, TokenId, TokenName};
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +21,9 @@ use crate::store::{Consistency, ErrorCode, Token, TokenLookup};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of the node's staleness.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+const INVALID_TOKEN: &str =
+    "this token is not valid: it has expired, was revoked or suspended, or never existed";
 
 /// Parses the token in the `Authorization` header, if there is one.
 ///
@@ -111,30 +113,57 @@ pub(crate) async fn resolve_access(
     Ok(Access::Token(id, token))
 }
 
-/// The valid token of a request to a node that requires none, if a record can show it.
-/// Any other token is ignored.
-pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<Principal> {
+/// The token of a request to a node that requires none. Credentials of another scheme are ignored,
+/// because they are for a proxy.
+///
+/// # Errors
+/// `unauthenticated` if the token is not valid; `not_ready` if this node is cut off, and does not
+/// know the token.
+pub(crate) async fn find_optional_token(
+    app: &App,
+    headers: &HeaderMap,
+) -> Result<Option<Principal>, ApiError> {
+    let mut credentials = headers.get_all(header::AUTHORIZATION).iter();
+    if !credentials.any(|value| bearer_token(value).is_some_and(|token| !token.is_empty())) {
+        return Ok(None);
+    }
+    let refused = |reason: &str| {
+        unauthenticated_error(&format!(
+            "{reason}. This node needs no token, but a write that has one must have its author. Use \
+             a valid token, or send none: unset BITACORA_TOKEN, or run `bitacora logout`"
+        ))
+    };
+    let Some(text) =
+        parse_authorization(headers).map_err(|_| refused("this token is malformed"))?
+    else {
+        return Ok(None);
+    };
     let id = TokenId::new(text.id());
     let name = if id == TokenId::ADMIN {
-        find_admin_key(&app.auth, text)?;
-        TokenName::admin().into()
+        find_admin_key(&app.auth, &text).map(|_| TokenName::admin().into())
     } else {
-        find_stored_token(app, id, text).await?
+        find_stored_token(app, id, &text).await?
     };
-    let has_annotations = app.store.with_state(StateView::format) >= Format::ANNOTATIONS;
-    has_annotations.then_some(Principal { token: id, name })
+    let name = name.ok_or_else(|| refused(INVALID_TOKEN))?;
+    Ok(Some(Principal { token: id, name }))
 }
 
 /// The name of a stored token, if `text` is valid. Catches up first if the token is unknown.
-async fn find_stored_token(app: &App, id: TokenId, text: &TokenText) -> Option<PrincipalName> {
+async fn find_stored_token(
+    app: &App,
+    id: TokenId,
+    text: &TokenText,
+) -> Result<Option<PrincipalName>, ApiError> {
     if app.store.token(id).is_none() {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
-        // The token is optional, so the request continues without its name.
-        barrier.await.ok()?;
+        barrier.await.map_err(|_| partitioned_error())?;
     }
-    let token = app.store.token(id)?;
-    text.matches_hash(&token.hash).then(|| token.name.clone())
+    match app.store.find_token(id) {
+        TokenLookup::Found(token) => Ok(text.matches_hash(&token.hash).then(|| token.name.clone())),
+        TokenLookup::Pending(_) => Err(pending_error()),
+        TokenLookup::Absent => Ok(None),
+    }
 }
 
 /// Finds the declared rights of a certificate. If this node declares some, the certificate is
@@ -193,7 +222,7 @@ async fn wait_for_token(
 }
 
 fn invalid_token_error() -> ApiError {
-    unauthenticated_error("this token is not valid: it has expired, was revoked or never existed")
+    unauthenticated_error(INVALID_TOKEN)
 }
 
 fn pending_error() -> ApiError {

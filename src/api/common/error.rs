@@ -261,7 +261,6 @@ impl From<StoreError> for ApiError {
                     .with_outcome(error.outcome())
             }
             StoreError::OutcomeUnknown { .. }
-            | StoreError::NotUpgraded { .. }
             | StoreError::WriteIdConflict
             | StoreError::WriteCancelled
             | StoreError::TxnFailed(_)

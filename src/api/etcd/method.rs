@@ -71,6 +71,12 @@ macro_rules! methods {
                 }
             }
 
+            /// Whether it may add an entry to the log.
+            pub(crate) const fn is_write(self) -> bool {
+                matches!(self.spec().kind, ResultKind::Write | ResultKind::Recipe)
+                    && !matches!(self, Self::Observe)
+            }
+
             /// The target of a request for this method over HTTP/1.
             pub(super) fn uri(self) -> Uri {
                 Uri::from_static(match self {

@@ -260,8 +260,8 @@ fn http_status(code: Code, cause: ErrorCode) -> StatusCode {
 fn etcd_equivalent(code: ErrorCode) -> Option<EtcdError> {
     use ErrorCode::{
         BodyTooLarge, Compacted, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound, NoLeader,
-        NoQuorum, NotLeader, NotReady, NotUpgraded, PermissionDenied, ShuttingDown, StateFull,
-        Timeout, Unauthenticated, ValueTooLarge,
+        NoQuorum, NotLeader, NotReady, PermissionDenied, ShuttingDown, StateFull, Timeout,
+        Unauthenticated, ValueTooLarge,
     };
     Some(match code {
         BodyTooLarge | KeyTooLarge | ValueTooLarge => TOO_LARGE,
@@ -269,7 +269,7 @@ fn etcd_equivalent(code: ErrorCode) -> Option<EtcdError> {
         DiskFull | StateFull => NO_SPACE,
         KeyNotFound => NO_SUCH_KEY,
         LeaseNotFound => LEASE_NOT_FOUND,
-        NoLeader | NotLeader | NotUpgraded => NO_LEADER,
+        NoLeader | NotLeader => NO_LEADER,
         NoQuorum | Timeout => TIMED_OUT,
         PermissionDenied => PERMISSION_DENIED,
         NotReady | ShuttingDown => STOPPED,

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::{NodeName, RaftId};
+use bitacora_types::RaftId;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use percent_encoding::percent_decode_str;
@@ -259,7 +259,7 @@ pub(crate) fn charge_member_connections(
 ///
 /// # Errors
 /// The tenant has no socket or memory for the connection, no response arrives, or the other node
-/// does not lead or runs an older release.
+/// does not lead.
 async fn send_as_tenant(
     app: &App,
     leader: &Member,
@@ -275,7 +275,7 @@ async fn send_as_tenant(
         .send(&leader.url, request, timeout)
         .await
         .map_err(SendError::Peer)?;
-    check_served(leader, &response)?;
+    check_served(&response)?;
     Ok(response)
 }
 
@@ -290,8 +290,8 @@ fn add_forwarding_headers(app: &App, leader: &Member, budget: &Budget, headers: 
     headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
 }
 
-/// Fails if a response says that its node does not lead, or does not know the route.
-fn check_served(leader: &Member, response: &HttpResponse) -> Result<(), ApiError> {
+/// Fails if a response says that its node does not lead.
+fn check_served(response: &HttpResponse) -> Result<(), ApiError> {
     let code = response
         .headers
         .get(ERROR_CODE)
@@ -301,19 +301,8 @@ fn check_served(leader: &Member, response: &HttpResponse) -> Result<(), ApiError
             let error = ApiError::from_problem_json(&response.body);
             Err(error.unwrap_or_else(|| StoreError::NoLeader.into()))
         }
-        Some(ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed) => {
-            Err(not_upgraded_error(leader.name.clone()))
-        }
         _ => Ok(()),
     }
-}
-
-/// The error for a request that the leader cannot understand, because it runs an older release.
-pub(super) fn not_upgraded_error(leader: NodeName) -> ApiError {
-    ApiError::from(StoreError::NotUpgraded {
-        old: vec![leader],
-        unknown: Vec::new(),
-    })
 }
 
 #[tracing::instrument(

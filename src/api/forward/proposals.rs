@@ -21,7 +21,7 @@ use crate::api::app::outbox::{PendingWrite, QueueKey};
 use crate::api::common::error::{ApiError, SendError};
 use crate::api::common::proposal_messages::{self, BATCH_LEN_MAX, BatchHead, Write, WriteResult};
 use crate::api::forward;
-use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
+use crate::store::{Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
 
 /// A larger write has a request of its own.
 const BATCHED_MAX_BYTES: usize = 32 << 10;
@@ -40,16 +40,10 @@ pub(crate) async fn send(
     let (command, capture) = tag_if_scanning(app, command);
     let result_size = ResultSize::of(&command);
     let write = encode_write(app, command, options);
-    let leader_name = leader.name.clone();
     let result = exchange(app, leader, write, result_size, options).await?;
     let receipt = result
         .into_receipt(options.trace.map(|context| context.trace))
-        .ok_or_else(undecodable_error)?;
-    let receipt = receipt.map_err(|error| match error.code() {
-        // An older release cannot decode the proposal.
-        ErrorCode::BadPeerMessage => forward::not_upgraded_error(leader_name),
-        _ => error,
-    })?;
+        .ok_or_else(undecodable_error)??;
     match (&receipt.outcome, capture) {
         (Outcome::Txn(result), Some(capture)) if !result.is_complete() => {
             let outcome =

@@ -127,10 +127,20 @@ pub(super) fn has_optional_token(request: &Request) -> bool {
         && (!request.method().is_safe() || request.uri().path() == "/v1/token")
 }
 
-/// The valid token of a request on a node that requires none. A malformed one is ignored.
-pub(super) async fn identify_author(app: &App, headers: &HeaderMap) -> Option<Principal> {
-    let text = parse_authorization(headers).ok()??;
-    find_optional_token(app, &text).await
+/// The valid token of a request on a node that requires none.
+///
+/// # Errors
+/// A write has a token that is not valid, or that this node cannot check. A read needs no author.
+pub(super) async fn identify_author(
+    app: &App,
+    route: &Route,
+    request: &mut Request,
+) -> Result<Option<Principal>, ApiError> {
+    let is_write = !request.method().is_safe() && route.may_write();
+    match find_optional_token(app, request.headers()).await {
+        Err(error) if is_write => Err(refuse(app, route.path, request, None, error)),
+        found => Ok(found.ok().flatten()),
+    }
 }
 
 /// Refuses a request that could be read in transit.

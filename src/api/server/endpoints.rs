@@ -36,8 +36,8 @@ use crate::store::ErrorCode::{
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
     IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld,
     MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotJson, NotLeader, NotReady,
-    NotUpgraded, OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull,
-    Timeout, TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
+    OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout,
+    TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
     WriteNotFound, WrongNode,
 };
 
@@ -56,7 +56,6 @@ const LEADER_ERRORS: &[ErrorCode] = &[
     NoLeader,
     NoQuorum,
     NotReady,
-    NotUpgraded,
     Timeout,
     DataDamaged,
     Internal,

@@ -68,6 +68,15 @@ impl Route {
         }
     }
 
+    /// Whether a request with an unsafe method may change something. All of etcd's have such a method.
+    pub(super) fn may_write(&self) -> bool {
+        match self.target {
+            Target::Http(_) => self.permission != Permission::Public,
+            Target::Etcd(method) => method.is_some_and(etcd::Method::is_write),
+            Target::Message(_) | Target::Stream(_) => false,
+        }
+    }
+
     pub(super) const fn for_message(rpc: Rpc) -> Self {
         match rpc.traffic_class() {
             TrafficClass::Stream => Self::for_stream(StreamKind::Messages(rpc)),

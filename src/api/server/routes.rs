@@ -284,7 +284,7 @@ async fn check(caller: &mut Caller, route: &Route, request: &mut Request) -> Res
     if app.auth.requires_auth() {
         caller.access = Box::pin(authenticate(app, route, &caller.connection, request)).await?;
     } else if has_optional_token(request) {
-        caller.optional_token = Box::pin(identify_author(app, request.headers())).await;
+        caller.optional_token = Box::pin(identify_author(app, route, request)).await?;
     }
     if let Some(addressee) = request.headers().get(ADDRESSEE) {
         forward::check_addressee(app, addressee.as_bytes())?;

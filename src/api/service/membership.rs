@@ -150,9 +150,7 @@ impl From<ChangeError> for ApiError {
             ChangeError::TransferFailed(TransferError::Timeout) => {
                 Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::NotApplied)
             }
-            ChangeError::TransferFailed(_) | ChangeError::OldRelease => {
-                Self::new(ErrorCode::ChangeRefused, text)
-            }
+            ChangeError::TransferFailed(_) => Self::new(ErrorCode::ChangeRefused, text),
             ChangeError::Refused(plan) => {
                 let may_be_forced = plan.is_allowed(Force::Yes);
                 let hint = if may_be_forced {

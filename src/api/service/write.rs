@@ -151,13 +151,13 @@ impl Drop for WriteMeter {
 
 fn result_label(error: &ApiError) -> WriteResult {
     use ErrorCode::{
-        DiskFull, NoLeader, NoQuorum, NotLeader, NotReady, NotUpgraded, Overloaded,
-        PreconditionFailed, ShuttingDown, StateFull, Timeout, TxnFailed, WriteCancelled,
+        DiskFull, NoLeader, NoQuorum, NotLeader, NotReady, Overloaded, PreconditionFailed,
+        ShuttingDown, StateFull, Timeout, TxnFailed, WriteCancelled,
     };
     match error.code() {
         PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
         NotLeader => WriteResult::NotLeader,
-        NoLeader | NotReady | NotUpgraded => WriteResult::NoLeader,
+        NoLeader | NotReady => WriteResult::NoLeader,
         NoQuorum => WriteResult::NoQuorum,
         Overloaded | ShuttingDown | DiskFull | StateFull => WriteResult::Overloaded,
         Timeout => match error.write_outcome() {

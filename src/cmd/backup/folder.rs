@@ -1,4 +1,4 @@
-//! `bitacora backup list FOLDER` and `bitacora backup choose FOLDER`.
+//! The subcommands of `bitacora backup` for a folder: `list`, `choose` and `init`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -10,6 +10,7 @@ use bitacora_cli::output::{self, OutputFormat, format_utc, shell_quote};
 use bitacora_cli::progress::format_bytes;
 use bitacora_config::Location;
 use bitacora_tasks::StopToken;
+use bitacora_types::ClusterId;
 use serde_json::json;
 
 use crate::cmd::archive::{KeyArgs, cli_error};
@@ -45,6 +46,16 @@ impl FolderArgs {
         if rows.is_empty() {
             let name = self.folder.to_string();
             return Err(cli_error(Error::Empty { name }));
+        }
+        if let Some(head) = catalog.restorable_head(&rows).map_err(cli_error)?
+            && let Some(unix_ms) = head.last_unix_ms
+        {
+            output::print_stderr(&format!(
+                "{} restores up to {}, which is index {}",
+                self.folder,
+                format_utc(unix_ms),
+                head.end
+            ));
         }
         if self.output == OutputFormat::Json {
             for row in &rows {
@@ -88,6 +99,18 @@ impl FolderArgs {
                  bitacora backup choose {folder} --head ID"
             ));
         }
+    }
+
+    pub(super) fn init(&self, cluster: ClusterId, stop: &StopToken) -> Result<Exit, CliError> {
+        let folder = &self.folder;
+        Folder::init(folder, &self.key.access(stop)?, cluster).map_err(cli_error)?;
+        output::print_line(&match self.output {
+            OutputFormat::Json => {
+                json!({"folder": folder.to_string(), "cluster_id": cluster.to_string()}).to_string()
+            }
+            OutputFormat::Table => format!("{folder} is now a backup folder of cluster {cluster}"),
+        });
+        Ok(Exit::Ok)
     }
 
     pub(super) fn choose(&self, head: &str, stop: &StopToken) -> Result<Exit, CliError> {
@@ -163,6 +186,8 @@ fn note(row: &GenerationSummary) -> String {
         format!("a segment is missing; later ones end at {}", row.end_index)
     } else if row.file.is_none() {
         "no full backup".to_owned()
+    } else if row.lacks_segments {
+        "its segments are missing".to_owned()
     } else if row.cluster_id.is_none() && !row.verified {
         "under another key, or not encrypted".to_owned()
     } else if !row.verified {

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use bitacora_api_types::ErrorCode;
 use bitacora_backups::{
     Access, Archive, Backup, BackupSummary, Content, Folder, HashCheck, Keys, Source, Uploaded,
-    read_header,
 };
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
@@ -24,6 +23,7 @@ use bitacora_consensus::raft::Salvage;
 use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_tasks::StopToken;
+use bitacora_types::ClusterId;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
@@ -96,6 +96,19 @@ enum BackupCommand {
         #[command(flatten)]
         folder: folder::FolderArgs,
     },
+    /// Begin a new folder at the `backup_dir` of a cluster whose folder is lost. Deletes nothing
+    ///
+    /// Nodes save nothing to a folder that they do not recognise, because it may be the mount point
+    /// of a share. A new value of `backup_dir` needs no command.
+    ///
+    /// Example: bitacora backup init /var/backups/bitacora --cluster f5d67af98b505aa8ece0576806ac58c0
+    Init {
+        /// The id of the cluster, as `bitacora doctor` shows it
+        #[arg(long, value_name = "ID")]
+        cluster: ClusterId,
+        #[command(flatten)]
+        folder: folder::FolderArgs,
+    },
 }
 
 fn parse_file(text: &str) -> Result<Location, String> {
@@ -105,7 +118,7 @@ fn parse_file(text: &str) -> Result<Location, String> {
     text.parse()
 }
 
-/// Saves, verifies or lists backups, or chooses a head.
+/// Saves, verifies or lists backups, chooses a head, or begins a folder.
 ///
 /// # Errors
 /// Fails if the node, its data directory or the backup cannot be read or is corrupt, if the output
@@ -123,6 +136,7 @@ pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
         ) => verify(selection.open(file, &key.access(stop)?)?, *output),
         (Some(BackupCommand::List(folder)), _) => folder.list(stop),
         (Some(BackupCommand::Choose { head, folder }), _) => folder.choose(head, stop),
+        (Some(BackupCommand::Init { cluster, folder }), _) => folder.init(*cluster, stop),
         (None, Some(file)) => save(args, file, stop),
         (None, None) => Err(CliError::Usage("name the file to write".to_owned())),
     }
@@ -173,18 +187,9 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
     };
 
     let mut progress = Progress::bytes("saving", source.length());
-    let mut chunks = source
+    let chunks = source
         .chunks(stop)
-        .inspect(move |chunk| progress.advance(chunk.as_ref().map_or(0, Bytes::len)))
-        .peekable();
-    if let Some(Ok(first)) = chunks.peek()
-        && read_header(first.as_ref()).is_ok_and(|header| !header.has_history())
-    {
-        output::print_stderr(
-            "bitacora: this backup has the keys, but no history: that needs a token with the right \
-             admin",
-        );
-    }
+        .inspect(move |chunk| progress.advance(chunk.as_ref().map_or(0, Bytes::len)));
 
     let Some((folder, name)) = target else {
         write_to_stdout(chunks, &access.keys)?;
@@ -381,7 +386,7 @@ impl Origin {
     fn length(&self) -> Option<u64> {
         match self {
             Self::Node(download) => download.length,
-            Self::Files(backup) => backup.encoded_len(),
+            Self::Files(_) => None,
         }
     }
 

@@ -130,7 +130,7 @@ impl ClusterPlan {
             .any(|argument| argument.starts_with("--cluster-secret-file"))
         {
             let why = "the nodes of `up` have no secret, because only this machine reaches them. \
-                       Start each node with `bitacora serve`: docs/guides/security.md";
+                       Start each node with `bitacora serve`: docs/security.md";
             return Err(CliError::Usage(why.to_owned()));
         }
         if dir.join(identity::FILE_NAME).exists() {

@@ -1,11 +1,12 @@
 //! What a folder contains: its runs, and their lineage.
 
 mod branch;
+mod end;
 mod legacy;
 mod run;
 mod summary;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bitacora_types::{Index, Timeline, TimelineId};
@@ -80,7 +81,7 @@ pub struct Catalog {
     clusters: BTreeMap<TimelineId, String>,
     pub(crate) lineage: Lineage,
     /// The timelines of older releases that are in `lineage`, but in no note.
-    pub(crate) inferred: Vec<TimelineId>,
+    inferred: Vec<TimelineId>,
     pub(crate) unreadable: Vec<Unreadable>,
 }
 
@@ -126,6 +127,7 @@ fn take_scheduled(listing: &mut Listing) -> Listing {
             .extract_if(.., |name| is_scheduled(name))
             .collect(),
         broken_links: Vec::new(),
+        marks: std::mem::take(&mut listing.marks),
     }
 }
 
@@ -159,6 +161,7 @@ impl Catalog {
         catalog.read_notes(&scheduled.objects, cache);
         catalog.scheduled = scheduled;
         catalog.find_ends();
+        catalog.forget_unfinished_runs();
         catalog.infer_legacy_lineage();
         for run in catalog.runs.values().flatten() {
             catalog.lineage.add_file(run.name.timeline, run.end);
@@ -172,15 +175,15 @@ impl Catalog {
     }
 
     fn update_run(&mut self, name: RunName, update: impl FnOnce(&mut Run)) {
-        if let Some(cluster) = name.legacy_cluster() {
-            self.clusters.insert(name.timeline, cluster.to_string());
-        }
         let runs = self.runs.entry(name.timeline).or_default();
         let position = runs.partition_point(|run| run.name < name);
         if let Some(run) = runs.get_mut(position).filter(|run| run.name == name) {
             update(run);
         } else {
             let mut run = Run::new(name);
+            if let Some(cluster) = run.inferred_cluster {
+                self.clusters.insert(run.name.timeline, cluster.to_string());
+            }
             update(&mut run);
             runs.insert(position, run);
         }
@@ -272,19 +275,40 @@ impl Catalog {
         for runs in self.runs.values_mut() {
             // In a timeline of 0.3.0, the segments of a generation reach the next full backup.
             let mut next_legacy_full = None;
-            for run in runs.iter_mut().rev().filter(|run| !run.name.is_hourly()) {
+            for run in runs.iter_mut().rev().filter(|run| !run.is_single()) {
                 let recorded = run.closed.map(|closed| closed.end).or(next_legacy_full);
-                match recorded.map_or_else(|| run.listed_end(&self.folder), Ok) {
-                    Ok(end) => run.end = run.end.max(end),
+                match recorded.map_or_else(|| run.listed_end(&self.folder), |end| Ok(Some(end))) {
+                    Ok(Some(end)) => run.end = run.end.max(end),
+                    Ok(None) => run.lacks_segments = true,
                     Err(error) => self.unreadable.push(Unreadable {
                         writer: Some(run.name.timeline),
                         error,
                     }),
                 }
-                if run.name.legacy_cluster().is_some() && run.full.is_some() {
+                if run.inferred_cluster.is_some() && run.full.is_some() {
                     next_legacy_full = Some(run.name.index);
                 }
             }
+        }
+    }
+
+    /// Forgets the runs that say nothing: an empty subfolder, which a bucket with versions lists
+    /// after its files were deleted, and the inherited entries of a leader that has failed before it
+    /// wrote its lineage. Nobody has reported those as saved.
+    fn forget_unfinished_runs(&mut self) {
+        let notes = self.scheduled.file_names().filter_map(NoteName::parse);
+        let writers: BTreeSet<_> = notes.filter_map(|name| name.writer()).collect();
+        for runs in self.runs.values_mut() {
+            runs.retain(|run| {
+                let RunName {
+                    timeline, number, ..
+                } = run.name;
+                let is_empty = run.lacks_segments && run.full.is_none() && !run.has_unreadable_end;
+                let is_unannounced = number == RunName::INHERITED
+                    && !writers.contains(&timeline)
+                    && self.lineage.timeline(timeline).is_none();
+                run.inferred_cluster.is_some() || !(is_empty || is_unannounced)
+            });
         }
     }
 
@@ -296,7 +320,9 @@ impl Catalog {
             if let Some(run) = runs.max_by_key(|run| run.end)
                 && run.closed.is_some()
             {
-                run.end = run.end.max(run.listed_end(&self.folder)?);
+                run.end = run
+                    .end
+                    .max(run.listed_end(&self.folder)?.unwrap_or_default());
                 let limit = self.lineage.superseded_end(branch).unwrap_or(run.end);
                 self.lineage.add_file(branch, run.end.min(limit));
             }
@@ -317,7 +343,7 @@ impl Catalog {
     /// Whether the folder has more than single backups.
     pub fn is_continuous(&self) -> bool {
         let is_note = |object: &Object| NoteName::parse(&object.path).is_some();
-        self.scheduled.objects.iter().any(is_note) || self.runs().any(|run| !run.name.is_hourly())
+        self.scheduled.objects.iter().any(is_note) || self.runs().any(|run| !run.is_single())
     }
 
     pub(crate) fn runs(&self) -> impl Iterator<Item = &Run> {
@@ -328,7 +354,7 @@ impl Catalog {
     /// Its run need not be on the path to `own`, which may come from a restore to an earlier point.
     pub(crate) fn has_open_run_besides(&self, own: TimelineId) -> bool {
         self.runs().any(|run| {
-            run.closed.is_none() && run.name.timeline != own && run.name.legacy_cluster().is_none()
+            run.closed.is_none() && run.name.timeline != own && run.inferred_cluster.is_none()
         })
     }
 

@@ -2,9 +2,9 @@
 
 use std::io::{BufRead, Read};
 
-use bitacora_types::Index;
+use bitacora_types::{ClusterId, Index};
 
-use crate::format::{Closed, PlainText, RunName, SegmentName, SegmentReader};
+use crate::format::{Closed, NameForm, PlainText, RunName, SegmentName, SegmentReader};
 use crate::{BackupError, Error, Folder, Object};
 
 /// The segments that one leader has written after an index. A run with a full backup begins a
@@ -18,6 +18,12 @@ pub(crate) struct Run {
     pub(crate) has_unreadable_end: bool,
     /// The highest index that the folder shows of it.
     pub(crate) end: Index,
+    /// The leader's clock when it began. `None` for a single backup, which no segments follow.
+    pub(crate) began_unix_ms: Option<u64>,
+    /// Its cluster, if its place in the lineage is inferred and not recorded.
+    pub(crate) inferred_cluster: Option<ClusterId>,
+    /// Whether it is open and has no segment, although each run begins with one.
+    pub(crate) lacks_segments: bool,
 }
 
 /// A segment in a listing.
@@ -28,7 +34,15 @@ pub(crate) struct SegmentFile {
 
 impl Run {
     pub(super) const fn new(name: RunName) -> Self {
+        let (began_unix_ms, inferred_cluster) = match name.form {
+            NameForm::Current => (Some(name.created_unix_ms), None),
+            NameForm::Numbered { cluster, .. } => (Some(name.created_unix_ms), Some(cluster)),
+            NameForm::Hourly { cluster } => (None, Some(cluster)),
+        };
         Self {
+            began_unix_ms,
+            inferred_cluster,
+            lacks_segments: false,
             end: name.index,
             name,
             full: None,
@@ -39,10 +53,13 @@ impl Run {
 
     /// When it began, in milliseconds since 1970.
     pub(crate) fn created_unix_ms(&self) -> u64 {
-        match &self.full {
-            Some(full) if self.name.is_hourly() => full.modified_unix_ms,
-            _ => self.name.created_unix_ms,
-        }
+        let modified_unix_ms = self.full.as_ref().map(|full| full.modified_unix_ms);
+        self.began_unix_ms.or(modified_unix_ms).unwrap_or_default()
+    }
+
+    /// Whether it is a full backup that no segments follow.
+    pub(super) const fn is_single(&self) -> bool {
+        self.began_unix_ms.is_none()
     }
 
     /// Lists its segments, in the order of their first entries. They may overlap.
@@ -57,12 +74,10 @@ impl Run {
         Ok(segments)
     }
 
-    pub(super) fn listed_end(&self, folder: &Folder) -> Result<Index, Error> {
-        let ends = self
-            .segments(folder)?
-            .into_iter()
-            .map(|file| file.name.last);
-        Ok(ends.fold(self.name.index, Index::max))
+    /// The highest index of its segments. `None` if it has none.
+    pub(super) fn listed_end(&self, folder: &Folder) -> Result<Option<Index>, Error> {
+        let segments = self.segments(folder)?;
+        Ok(segments.iter().map(|file| file.name.last).max())
     }
 
     /// The size of its full backup and of these segments.
@@ -79,7 +94,7 @@ impl Run {
         let Some(full) = &self.full else {
             return Ok(false);
         };
-        let proof = if self.name.is_hourly() {
+        let proof = if self.is_single() {
             folder.read_header(full).map(|_| true)
         } else if let Some(marker) = folder.find(&self.name.verified())? {
             has_verified_size(folder, &marker, full)

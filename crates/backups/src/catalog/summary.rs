@@ -32,6 +32,8 @@ pub struct GenerationSummary {
     pub bytes: u64,
     /// Whether the leader has read the full backup back.
     pub verified: bool,
+    /// Whether all segments of its full backup are gone, so that its end is unknown.
+    pub lacks_segments: bool,
 }
 
 impl Catalog {
@@ -75,6 +77,7 @@ impl Catalog {
             last_index: first.name.index,
             end_unix_ms: first.created_unix_ms(),
             verified: first.is_verified(&self.folder)?,
+            lacks_segments: first.lacks_segments,
             ..GenerationSummary::default()
         };
         for &PathRun { run, limit } in runs {

@@ -174,6 +174,8 @@ impl Backend for Directory {
     }
 
     fn create_folder(&self, path: &str) -> io::Result<()> {
+        // A root that has vanished, as with its share, must not be created again.
+        self.disk.metadata(&self.root)?;
         self.disk.create_dir_all(&self.root.join(path))?;
         self.disk.sync_dir(&self.root)
     }

@@ -3,6 +3,7 @@
 
 mod bucket;
 mod directory;
+mod marks;
 mod upload;
 
 use std::io::{self, Cursor, Read};
@@ -20,9 +21,11 @@ pub use self::upload::Uploaded;
 use self::bucket::Bucket;
 use self::directory::Directory;
 pub(crate) use self::directory::incomplete_target;
+pub(crate) use self::marks::Mark;
 use crate::Error;
 use crate::format::{
     self, BackupError, BackupHeader, BackupSummary, ExpectedName, Keys, Note, NoteName, PlainText,
+    is_scheduled,
 };
 
 /// The prefix of the files that [`Folder::probe`] writes. Listings leave them out.
@@ -112,11 +115,19 @@ pub struct Listing {
     pub folders: Vec<String>,
     /// Symbolic links without a target, which may be on a volume that is not mounted.
     pub broken_links: Vec<String>,
+    /// They are not among `objects`, and a folder that has only marks is empty.
+    pub(crate) marks: Vec<Mark>,
 }
 
 impl Listing {
     pub const fn is_empty(&self) -> bool {
         self.objects.is_empty() && self.folders.is_empty() && self.broken_links.is_empty()
+    }
+
+    /// The names of the files. A bucket may list subfolders that are gone.
+    pub(crate) fn file_names(&self) -> impl Iterator<Item = &str> {
+        let files = self.objects.iter().map(Object::name);
+        files.chain(self.broken_links.iter().map(String::as_str))
     }
 }
 
@@ -184,8 +195,36 @@ impl Folder {
         Self::connect(location, access, 0)
     }
 
-    /// Like [`Self::open`], but creates a missing directory durably. Never creates a bucket. A
-    /// write to a directory fails if it would leave less than `reserve_bytes` free.
+    /// Whether a leader has written to `location`. A missing directory has no head.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the folder cannot be listed.
+    pub fn has_head(location: &Location, access: &Access) -> Result<bool, Error> {
+        match Self::open_if_exists(location, access, 0)? {
+            Some(folder) => Ok(folder.list()?.file_names().any(is_scheduled)),
+            None => Ok(false),
+        }
+    }
+
+    /// Like [`Self::open`], but returns `None` for a missing directory. A write to a directory fails
+    /// if it would leave less than `reserve_bytes` free.
+    pub(crate) fn open_if_exists(
+        location: &Location,
+        access: &Access,
+        reserve_bytes: u64,
+    ) -> Result<Option<Self>, Error> {
+        match Self::connect(location, access, reserve_bytes) {
+            Err(Error::Io { source, .. })
+                if source.kind() == io::ErrorKind::NotFound
+                    && matches!(location, Location::Local(_)) =>
+            {
+                Ok(None)
+            }
+            folder => folder.map(Some),
+        }
+    }
+
+    /// Like [`Self::open_if_exists`], but creates a missing directory durably. Never creates a bucket.
     pub(crate) fn create(
         location: &Location,
         access: &Access,
@@ -245,13 +284,17 @@ impl Folder {
                  has the name of the folder",
             )));
         }
-        listing
-            .objects
-            .retain(|object| !object.name().starts_with(PROBE_PREFIX));
+        listing.objects.retain(|object| {
+            let mark = Mark::parse(object.name());
+            let is_listed = mark.is_none() && !object.name().starts_with(PROBE_PREFIX);
+            listing.marks.extend(mark);
+            is_listed
+        });
         listing
             .objects
             .sort_by(|one, other| one.path.cmp(&other.path));
         listing.folders.sort();
+        listing.marks.sort();
         // A new file system has this directory.
         listing.folders.retain(|name| name != "lost+found");
         Ok(listing)

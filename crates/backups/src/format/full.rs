@@ -7,7 +7,6 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use bitacora_consensus::archive::{self, StateCopy};
 use bitacora_os::process;
-use bitacora_state::command::Format;
 use bitacora_state::snapshot::{self, Form, History, HistoryDecoder, HistorySink, HistorySummary};
 use bitacora_state::{DiscardValues, State, StateHash, StateView};
 use bitacora_types::{Position, TimelineId, whole_ms};
@@ -132,6 +131,8 @@ pub enum Content {
     /// The keys, leases and tokens.
     Keys,
     KeysAndHistory,
+    /// Without the records that only an administrator may see.
+    KeysAndPublicHistory,
 }
 
 /// A full backup that is to be written.
@@ -149,8 +150,14 @@ impl Backup {
     /// # Errors
     /// The header cannot be serialized.
     pub fn new(copy: StateCopy, content: Content, now_unix_ms: u64) -> io::Result<Self> {
-        let has_history = content == Content::KeysAndHistory;
-        let history = has_history.then(|| History::new(copy.view.clone()));
+        let history = match content {
+            Content::Keys => None,
+            Content::KeysAndHistory => Some(History::new(copy.view.clone())),
+            Content::KeysAndPublicHistory => {
+                Some(History::new(copy.view.clone()).without_admin_records())
+            }
+        };
+        let has_history = history.is_some();
         let view = copy.view.without_history().blocking();
         let header = BackupHeader {
             cluster_id: copy.cluster.to_string(),
@@ -169,14 +176,7 @@ impl Backup {
                 basis: Basis::of(&view),
             }),
         };
-        // A history needs a higher version. Otherwise an older release would take the history for
-        // damage, and restore an older backup instead.
-        let version = if has_history {
-            view.format().max(Format::RESTORES)
-        } else {
-            view.format()
-        };
-        let header_lines = encode_header(FORMAT, version, &header)?;
+        let header_lines = encode_header(FORMAT, view.format(), &header)?;
         Ok(Self {
             header,
             header_lines,
@@ -184,15 +184,6 @@ impl Backup {
             meta: copy.meta,
             history,
         })
-    }
-
-    /// Its length in bytes. `None` with a history, which is compressed while it is written.
-    pub fn encoded_len(&self) -> Option<u64> {
-        if self.history.is_some() {
-            return None;
-        }
-        let header_bytes = self.header_lines.len() as u64;
-        Some(self.header.snapshot_bytes.saturating_add(header_bytes))
     }
 
     /// Encodes the backup, one chunk at a time. Later writes to the state do not change the bytes.

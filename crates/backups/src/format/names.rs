@@ -43,6 +43,10 @@ pub enum NameForm {
 }
 
 impl RunName {
+    /// The number of the run with the entries that a leader has inherited. It is written before the
+    /// lineage of its timeline, and closed after it.
+    pub(crate) const INHERITED: u32 = 0;
+
     /// The name of its full backup.
     pub fn full(&self) -> String {
         format!("{self}{FULL_SUFFIX}")
@@ -77,24 +81,19 @@ impl RunName {
         Self::parse(name.strip_suffix(FOLDER_SUFFIX)?)
     }
 
-    /// Its cluster, if a release without lineage has written it.
-    pub(crate) const fn legacy_cluster(&self) -> Option<ClusterId> {
-        match self.form {
-            NameForm::Current => None,
-            NameForm::Numbered { cluster, .. } | NameForm::Hourly { cluster } => Some(cluster),
-        }
+    /// Like [`Self::of_full`], for a full backup that segments may follow.
+    pub(crate) fn of_generation(name: &str) -> Option<Self> {
+        Self::of_full(name).filter(|run| !matches!(run.form, NameForm::Hourly { .. }))
     }
 
     /// Whether a file with these fields in its header belongs to this run's writer.
     pub(crate) fn is_written_by(&self, cluster_id: &str, timeline: Option<TimelineId>) -> bool {
-        match self.legacy_cluster() {
-            Some(cluster) => cluster.to_string() == cluster_id,
-            None => timeline == Some(self.timeline),
+        match self.form {
+            NameForm::Current => timeline == Some(self.timeline),
+            NameForm::Numbered { cluster, .. } | NameForm::Hourly { cluster } => {
+                cluster.to_string() == cluster_id
+            }
         }
-    }
-
-    pub(crate) const fn is_hourly(&self) -> bool {
-        matches!(self.form, NameForm::Hourly { .. })
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -1,7 +1,7 @@
 //! Decides what a restore takes of a folder: the head, the last index, and the full backup.
 
 use bitacora_config::RestorePoint;
-use bitacora_types::{Index, TimelineEnd, TimelineId, TimelineOrigin};
+use bitacora_types::{Index, TimelineEnd, TimelineId};
 use itertools::Itertools;
 
 use super::clock::Sample;
@@ -182,28 +182,10 @@ impl Plan {
         if !is_at_end || matches!(self.target, Target::Index(_)) {
             return Ok(());
         }
-        if let Some(other) = self.catalog.lineage.possible_successor(self.head) {
-            let reason = format!(
-                "timeline {other} may continue this head, but a note about them is unreadable. \
-                 `bitacora backup list` shows both"
-            );
-            return Err(self.incomplete(reason, self.last));
+        match self.catalog.missing_end(self.head) {
+            Some(reason) => Err(self.incomplete(reason, self.last)),
+            None => Ok(()),
         }
-        // A generation that has failed to begin leaves an empty run after the one that continues.
-        let runs = self.catalog.runs_to(self.head).into_iter();
-        let last_run = runs.max_by_key(|step| step.end());
-        let Some(PathRun { run, .. }) = last_run.filter(|step| step.run.end < step.limit) else {
-            return Ok(());
-        };
-        let note = run.name.closed();
-        let reason = if run.has_unreadable_end {
-            format!("{note}, which says where the segments end, is unreadable")
-        } else if run.closed.is_some_and(|closed| closed.is_continued) {
-            format!("the generation that follows {note} is missing")
-        } else {
-            return Ok(());
-        };
-        Err(self.incomplete(reason, self.last))
     }
 
     /// Whether the head was restored without tokens, and has saved nothing since.
@@ -218,19 +200,6 @@ impl Plan {
                     .restore()
                     .is_some_and(|restore| restore.drops_tokens)
             })
-    }
-
-    /// The last entry before the head, not counting that of a restore.
-    fn inherited(&self) -> Option<Index> {
-        let lineage = &self.catalog.lineage;
-        let head = lineage.timeline(self.head)?;
-        let parent = head.parent.and_then(|parent| lineage.timeline(parent));
-        Some(
-            parent
-                .filter(|parent| parent.restore().is_some())
-                .unwrap_or(head)
-                .inherited(),
-        )
     }
 
     pub(super) fn incomplete(&self, reason: String, last: Index) -> Error {
@@ -250,11 +219,13 @@ impl Plan {
             folder, lineage, ..
         } = &self.catalog;
         let mut samples = Vec::new();
-        for run in self.catalog.runs().filter(|run| !run.name.is_hourly()) {
-            if run.is_verified(folder)? {
+        for run in self.catalog.runs() {
+            if let Some(unix_ms) = run.began_unix_ms
+                && run.is_verified(folder)?
+            {
                 samples.push(Sample {
                     index: run.name.index,
-                    unix_ms: run.name.created_unix_ms,
+                    unix_ms,
                 });
             }
         }
@@ -274,12 +245,7 @@ impl Plan {
 
     /// Names what the folder has, and the user may expect the restore to take.
     fn report_ignored(&self, report: &dyn Fn(&str)) {
-        let Catalog {
-            folder,
-            others,
-            lineage,
-            ..
-        } = &self.catalog;
+        let Catalog { folder, others, .. } = &self.catalog;
         for object in others
             .objects
             .iter()
@@ -290,28 +256,8 @@ impl Plan {
                 "skipping {name}, which belongs to no generation; name it to use it"
             ));
         }
-        if self.target == Target::Latest
-            && let Some(inherited) = self.inherited()
-            && inherited > self.last
-        {
-            report(&format!(
-                "warning: the last leader began after index {inherited}, but the folder has no \
-                 segment after index {}",
-                self.last
-            ));
-        }
-        if let Some(root) = lineage
-            .ancestors(self.head)
-            .last()
-            .and_then(|root| root.timeline)
-            && root.origin == TimelineOrigin::Legacy
-            && root.parent.is_none()
-            && !root.superseded.is_empty()
-        {
-            report(
-                "warning: this head does not continue the earlier backups of 0.2.0 or 0.3.0. If its \
-                 cluster has started empty by mistake, `bitacora backup list` shows the other heads",
-            );
+        if let Some(warning) = self.catalog.doubt_about(self.head) {
+            report(warning);
         }
     }
 }
@@ -367,13 +313,6 @@ fn check_keys(catalog: &Catalog, heads: &[TimelineId]) -> Result<(), Error> {
 fn branch_of_point(catalog: &Catalog, point: RestorePoint) -> Option<TimelineId> {
     let lineage = &catalog.lineage;
     let tips = lineage.tips();
-    // For 0.3.0, the check was the end of the newest generation.
-    if let [tip] = *tips
-        && catalog.inferred.contains(&tip)
-        && lineage.end(tip).get() == point.check
-    {
-        return Some(tip);
-    }
     lineage
         .branches()
         .into_iter()

@@ -92,7 +92,7 @@ impl Source {
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
         if let Some((parent, file_name)) = location.split()
-            && let Some(run) = RunName::of_full(file_name).filter(|run| !run.is_hourly())
+            && let Some(run) = RunName::of_generation(file_name)
             && let Selection::Only(target) = *selection
         {
             if target != Target::Latest {

@@ -175,8 +175,10 @@ impl<'a> PathTimes<'a> {
         report: &dyn Fn(&str),
     ) -> Result<(), Error> {
         let folder = self.folder;
-        if run.full.is_some() && !run.name.is_hourly() {
-            self.add_entry(run.name.index, run.name.created_unix_ms);
+        if let Some(unix_ms) = run.began_unix_ms
+            && run.full.is_some()
+        {
+            self.add_entry(run.name.index, unix_ms);
         }
         let mut add = |name: SegmentName, times: Option<TimeSpan>| {
             self.pieces.extend(times.map(|times| Piece {

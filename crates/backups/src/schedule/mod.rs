@@ -3,6 +3,7 @@
 //! Each node checks the folder when it starts, so that a mistake shows before it leads. All calls
 //! to the folder run on other threads, and nothing else waits for them.
 
+mod known_folder;
 pub(crate) mod prune;
 mod survey;
 mod task;
@@ -22,9 +23,10 @@ use bitacora_telemetry::Metrics;
 use bitacora_types::{ClusterId, Index, TimelineId};
 use tokio::time::timeout;
 
+use self::known_folder::KnownFolder;
 use self::task::Task;
 use self::writer::{UploadEnd, Writer};
-use crate::{Access, Error, Folder};
+use crate::{Access, Error};
 
 const DAY_MS: u64 = 86_400_000;
 /// What to do if a backup that was just taken is not valid.
@@ -89,6 +91,9 @@ pub struct Schedule {
 
 struct Inner {
     dir: Location,
+    data_dir: PathBuf,
+    /// What the data directory has recorded about `dir`.
+    known_folder: Mutex<Option<KnownFolder>>,
     interval: Duration,
     kept: usize,
     log_segment_bytes: u64,
@@ -136,8 +141,12 @@ impl Schedule {
         tasks: &Tasks,
         metrics: &Arc<Metrics>,
     ) -> Option<Self> {
+        let dir = config.backups.dir.clone()?;
+        let known_folder = KnownFolder::load(&*os.disk, &config.node.data_dir, &dir);
         let inner = Arc::new(Inner {
-            dir: config.backups.dir.clone()?,
+            dir,
+            data_dir: config.node.data_dir.clone(),
+            known_folder: Mutex::new(known_folder),
             interval: config.backups.interval,
             kept: usize::try_from(config.backups.kept).unwrap_or(usize::MAX),
             log_segment_bytes: config.log.segment_size_bytes,
@@ -153,6 +162,7 @@ impl Schedule {
             shared: Mutex::default(),
         });
         let schedule = Self { inner };
+        schedule.announce_if_shared();
         metrics
             .state
             .backup_interval
@@ -228,7 +238,7 @@ impl Schedule {
             _ => Writer::new(
                 self.open_folder(stop)?,
                 self.raft().clone(),
-                self.inner.cluster,
+                self.own_mark(),
                 timeline,
             ),
         };
@@ -239,21 +249,23 @@ impl Schedule {
         tracing::warn!(event = "backup_failed", dir = %self.inner.dir, %error, "the last entries may not be saved");
     }
 
-    fn open_folder(&self, stop: &StopToken) -> Result<Folder, Error> {
-        let Inner {
-            dir,
-            consensus,
-            log_segment_bytes,
-            ..
-        } = &*self.inner;
-        let needed_bytes = consensus.disks.local_space().enough;
-        let reserve_bytes = needed_bytes.saturating_mul(RESERVE_FACTOR);
-        let log_bytes = log_segment_bytes.saturating_mul(RESERVED_LOG_SEGMENTS);
-        let access = Access {
+    /// The space that backups in a directory leave free.
+    fn reserve_bytes(&self) -> u64 {
+        let inner = &*self.inner;
+        let needed_bytes = inner.consensus.disks.local_space().enough;
+        let log_bytes = inner
+            .log_segment_bytes
+            .saturating_mul(RESERVED_LOG_SEGMENTS);
+        needed_bytes
+            .saturating_mul(RESERVE_FACTOR)
+            .saturating_add(log_bytes)
+    }
+
+    fn access_until(&self, stop: &StopToken) -> Result<Access, Error> {
+        Ok(Access {
             stop: stop.clone(),
             ..self.access()?.clone()
-        };
-        Folder::create(dir, &access, reserve_bytes.saturating_add(log_bytes))
+        })
     }
 
     fn access(&self) -> Result<&Access, Error> {

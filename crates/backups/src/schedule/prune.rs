@@ -78,8 +78,12 @@ impl<'a> Prunable<'a> {
         }
 
         let mut exclusive = whole.clone();
-        // That an older release has continued another cluster is only inferred.
-        exclusive.retain(|name| name.legacy_cluster().is_none_or(|other| other == cluster));
+        for PathRun { run, .. } in &path {
+            // Nothing is deleted on the inference that this cluster has continued another one.
+            if run.inferred_cluster.is_some_and(|other| other != cluster) {
+                exclusive.remove(&run.name);
+            }
+        }
         if let Some(limit) = unknown_fork_limit(catalog) {
             exclusive.retain(|name| name.index > limit);
         }

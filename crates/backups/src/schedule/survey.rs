@@ -55,12 +55,7 @@ impl Survey<'_> {
                 timeline.parent = self.legacy_parent(timeline.first)?;
             }
         }
-        let inferred = self
-            .catalog
-            .inferred
-            .iter()
-            .filter_map(|id| lineage.timeline(*id));
-        missing.extend(inferred.cloned());
+        missing.extend(self.catalog.unrecorded_timelines().cloned());
         Ok(missing
             .into_iter()
             .batching(|rest| self.next_note(rest))
@@ -181,7 +176,7 @@ impl Survey<'_> {
         let Some(full) = &run.full else {
             return Ok(None);
         };
-        if !run.is_verified(folder)? {
+        if run.lacks_segments || !run.is_verified(folder)? {
             return Ok(None);
         }
         let file = folder.read(full)?;

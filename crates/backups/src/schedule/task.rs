@@ -131,12 +131,18 @@ struct FullResult {
     has_damaged_history: bool,
 }
 
+struct Failure {
+    text: String,
+    /// Whether `backup_dir` is not the folder of this cluster.
+    is_other_folder: bool,
+}
+
 /// What has failed last, for each kind of work.
 #[derive(Default)]
 struct Problems {
     /// The error of a check of the folder, a survey, or the upload of a segment.
-    upload: Option<String>,
-    full: Option<String>,
+    upload: Option<Failure>,
+    full: Option<Failure>,
     prune: Option<String>,
     /// The last full backup, if it lacks older records.
     damaged_history: Option<String>,
@@ -177,9 +183,18 @@ impl Task {
 
     /// Cancel-safe: the folder is consistent after any step.
     pub(super) async fn run(mut self) {
-        // A node that does not lead checks the folder at its start, and for as long as it fails.
+        // A node that does not lead checks the folder until it is usable and known to be shared.
         let mut next_check = Some(Instant::now());
+        let mut was_shared = false;
         loop {
+            if !was_shared && self.schedule.is_announced_as_shared() {
+                was_shared = true;
+                if let Some(tenure) = &mut self.tenure {
+                    tenure.next_survey = Instant::now();
+                    tenure.next_step = Instant::now();
+                }
+                next_check = Some(Instant::now());
+            }
             self.follow_leadership().await;
             self.collect_full().await;
             self.collect_pruning();
@@ -187,12 +202,14 @@ impl Task {
                 self.lead(&mut tenure).await;
                 self.start_pruning(&mut tenure);
                 self.tenure = Some(tenure);
-                next_check = self.problems.upload.is_some().then(Instant::now);
-            } else if next_check.is_some_and(|next| Instant::now() >= next) {
+                next_check = Some(Instant::now());
+            } else if next_check.is_some_and(|next| Instant::now() >= next)
+                && self.schedule.may_check_folder()
+            {
                 self.check_folder().await;
                 let pause = self.schedule.inner.interval.min(REPORT_PAUSE);
-                let has_failed = self.problems.upload.is_some();
-                next_check = has_failed.then(|| Instant::now() + pause);
+                let is_settled = self.problems.upload.is_none() && self.schedule.is_shared();
+                next_check = (!is_settled).then(|| Instant::now() + pause);
             }
             self.publish();
             sleep(POLL_INTERVAL).await;
@@ -310,17 +327,24 @@ impl Task {
         let is_current = self
             .schedule
             .blocking("backup-list", move |_| catalog.is_current());
-        Ok(!is_current.await?)
+        match is_current.await {
+            // The survey tells a folder that fails from one that is gone.
+            Err(StepError::Folder(_)) => Ok(true),
+            is_current => Ok(!is_current?),
+        }
     }
 
     /// Reads the folder, completes its lineage, and finds its heads.
     async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
         let mut catalog = self.schedule.read_catalog(tenure).await?;
         if !tenure.progress.is_announced {
-            self.schedule
+            let announced = self
+                .schedule
                 .write(tenure, |_, writer| writer.announce())
-                .await?;
+                .await;
+            // The lineage may have been written in spite of an error.
             tenure.grace_ends = Instant::now() + CONTEST_GRACE;
+            announced?;
         }
         // This node still leads, so no timeline that it has seen is its successor.
         let claimants = catalog.lineage.uncontested(tenure.timeline);
@@ -517,9 +541,13 @@ impl Task {
         let Problems { upload, full, .. } = &self.problems;
         let tenure = self.tenure.as_ref();
         let heads = tenure.map_or(0, |tenure| tenure.other_heads.len() as u64 + 1);
-        self.schedule.inner.metrics.state.backup_heads.set(heads);
+        let failure = upload.as_ref().or(full.as_ref());
+        let is_missing = failure.is_some_and(|failure| failure.is_other_folder);
+        let metrics = &self.schedule.inner.metrics.state;
+        metrics.backup_heads.set(heads);
+        metrics.backup_folder_missing.set_bool(is_missing);
         let mut shared = lock(&self.schedule.inner.shared);
-        shared.error = upload.as_ref().or(full.as_ref()).cloned();
+        shared.error = failure.map(|failure| failure.text.clone());
         shared.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
         shared.conflict = tenure.and_then(|tenure| tenure.conflict.clone());
         shared.timeline = tenure.map(|tenure| tenure.timeline);
@@ -559,8 +587,8 @@ impl Task {
         warnings
     }
 
-    /// Counts a failure, and logs it unless another one was logged recently. Returns its text.
-    fn report(&mut self, error: &StepError) -> String {
+    /// Counts a failure, and logs it unless another one was logged recently.
+    fn report(&mut self, error: &StepError) -> Failure {
         self.count_attempt(OkOrError::Error);
         let was_logged_recently = self
             .last_report
@@ -570,7 +598,10 @@ impl Task {
             let dir = &self.schedule.inner.dir;
             tracing::error!(event = "backup_failed", %dir, %error, "cannot write a backup");
         }
-        error.to_string()
+        Failure {
+            text: error.to_string(),
+            is_other_folder: matches!(error, StepError::Folder(Error::OtherFolder { .. })),
+        }
     }
 
     fn count_attempt(&self, result: OkOrError) {
@@ -592,7 +623,11 @@ impl Schedule {
     async fn read_catalog(&self, tenure: &mut Tenure) -> Result<Arc<Catalog>, StepError> {
         let started = Instant::now();
         self.write(tenure, |schedule, writer| {
-            writer.folder = schedule.open_folder(&schedule.inner.tasks.stop_token())?;
+            let folder = schedule.open_folder(&schedule.inner.tasks.stop_token());
+            if let Err(Error::OtherFolder { .. }) = folder {
+                writer.progress.base = None;
+            }
+            writer.folder = folder?;
             writer.survey()
         })
         .await?;

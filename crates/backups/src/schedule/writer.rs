@@ -1,7 +1,9 @@
 //! The steps of a leader that use the folder. All of them block.
 //!
 //! # Invariants
-//! - Only the leader of a timeline writes its runs, and its lineage comes first.
+//! - Only the leader of a timeline writes its runs. Its lineage comes before its own entries, and
+//!   after those that it has inherited, because a restore refuses a lineage that shows more entries
+//!   than the folder has.
 //! - These files have only committed entries, and none of a later timeline. So a late upload is
 //!   harmless.
 
@@ -13,12 +15,13 @@ use std::sync::Arc;
 use bitacora_consensus::archive::{decode_entry, read_entries, trusted_hash};
 use bitacora_consensus::raft::Raft;
 use bitacora_state::{StateHash, StateView};
-use bitacora_types::{ClusterId, Index, Position, Timeline, TimelineId};
+use bitacora_types::{Index, Position, Timeline, TimelineId};
 use bytes::Bytes;
 
 use super::DAY_MS;
 use super::survey::{Base, Survey};
 use crate::catalog::NoteCache;
+use crate::folder::Mark;
 use crate::format::{
     Basis, Closed, NOTE_TIMELINES_MAX, NameForm, Note, NoteName, RunName, Segment, SegmentHeader,
 };
@@ -172,7 +175,8 @@ pub(super) struct Writer {
     pub(super) timeline: TimelineId,
     pub(super) progress: Progress,
     raft: Raft,
-    cluster: ClusterId,
+    /// This node's mark in the folder.
+    mark: Mark,
     /// The number of the last run.
     number: u32,
     run: Option<OpenRun>,
@@ -186,18 +190,13 @@ pub(super) struct Writer {
 
 impl Writer {
     /// This node must have begun `timeline`, and have applied its first entry.
-    pub(super) fn new(
-        folder: Folder,
-        raft: Raft,
-        cluster: ClusterId,
-        timeline: TimelineId,
-    ) -> Self {
+    pub(super) fn new(folder: Folder, raft: Raft, mark: Mark, timeline: TimelineId) -> Self {
         Self {
             folder,
             timeline,
             progress: Progress::default(),
             raft,
-            cluster,
+            mark,
             number: 0,
             run: None,
             unclosed: Vec::new(),
@@ -257,19 +256,51 @@ impl Writer {
         Survey {
             catalog,
             raft: &self.raft,
-            cluster: self.cluster,
+            cluster: self.mark.cluster,
             timeline: self.timeline,
         }
     }
 
-    /// Writes the lineage that the last survey has missed.
+    /// Writes the lineage that the last survey has missed, after the inherited entries. If those
+    /// cannot be uploaded, it is written all the same, so that a restore knows of their loss.
     pub(super) fn announce(&mut self) -> Result<(), Error> {
+        let is_first_file = !self.progress.is_announced && self.number == 0 && self.run.is_none();
+        let uploaded = if is_first_file {
+            self.upload_inherited()
+        } else {
+            Ok(())
+        };
+        if matches!(uploaded, Err(Error::OtherFolder { .. })) {
+            return uploaded;
+        }
         while let Some((name, note)) = self.unwritten.front() {
             self.folder.put_note(name, note)?;
             self.unwritten.pop_front();
         }
         self.progress.is_announced = true;
-        Ok(())
+        uploaded.and(self.put_ends())
+    }
+
+    /// Uploads the entries of earlier leaders that the folder lacks, as a run of their own.
+    fn upload_inherited(&mut self) -> Result<(), Error> {
+        let view = self.raft.view();
+        let timeline = view.ancestry().iter().rfind(|own| own.id == self.timeline);
+        let inherited = timeline.map(Timeline::inherited);
+        let end = UploadEnd::new(&self.raft, &view, self.timeline);
+        drop(view);
+        let (Some(last), Some(end), Some(uploaded)) = (inherited, end, self.progress.uploaded)
+        else {
+            return Ok(());
+        };
+        if uploaded >= last {
+            return Ok(());
+        }
+        self.run = Some(self.open_run(RunName::INHERITED, uploaded));
+        let result = self.upload_entries(UploadEnd { last, ..end });
+        // A run without a segment needs no end.
+        self.run.take_if(|run| run.end == uploaded);
+        self.replace_run(None);
+        result
     }
 
     /// Records that these timelines are not the successors of this one. A majority must have
@@ -287,6 +318,11 @@ impl Writer {
     /// Uploads the entries up to `end`, as far as the log has them.
     pub(super) fn append(&mut self, end: UploadEnd) -> Result<(), Error> {
         self.announce()?;
+        self.upload_entries(end)?;
+        self.put_ends()
+    }
+
+    fn upload_entries(&mut self, end: UploadEnd) -> Result<(), Error> {
         while let Some(uploaded) = self.progress.uploaded
             && uploaded < end.last
         {
@@ -303,7 +339,7 @@ impl Writer {
                 }
             }
         }
-        self.put_ends()
+        Ok(())
     }
 
     /// The size of the segments that [`Self::append`] would write now. They are compressed, so only
@@ -348,7 +384,7 @@ impl Writer {
             trusted_hash(&self.raft, last)
         };
         let header = SegmentHeader {
-            cluster_id: self.cluster.to_string(),
+            cluster_id: self.mark.cluster.to_string(),
             timeline: Some(self.timeline),
             first_index: after.next(),
             last_index: last,
@@ -361,7 +397,7 @@ impl Writer {
     fn continue_run(&mut self, uploaded: Index, segment: &Segment) -> Result<(), Error> {
         let run = self.run.take().unwrap_or_else(|| self.new_run(uploaded));
         let run = self.run.insert(run);
-        let bytes = put_segment(&self.folder, &run.name, segment)?;
+        let bytes = put_segment(&self.folder, &self.mark, &run.name, segment)?;
         run.end = segment.header.last_index;
         self.progress.uploaded = Some(run.end);
 
@@ -377,9 +413,13 @@ impl Writer {
 
     fn new_run(&mut self, index: Index) -> OpenRun {
         self.number += 1;
+        self.open_run(self.number, index)
+    }
+
+    fn open_run(&self, number: u32, index: Index) -> OpenRun {
         let name = RunName {
             timeline: self.timeline,
-            number: self.number,
+            number,
             index,
             created_unix_ms: self
                 .folder
@@ -399,6 +439,7 @@ impl Writer {
         // A bucket shows the run only when it has a file.
         put_segment(
             &self.folder,
+            &self.mark,
             &run.name,
             &self.segment(end.last, Vec::new(), end),
         )?;
@@ -422,8 +463,11 @@ impl Writer {
         }
     }
 
+    /// Without the lineage, an end would make this timeline a head of its own.
     fn put_ends(&mut self) -> Result<(), Error> {
-        while let Some((name, closed)) = self.unclosed.last() {
+        while self.progress.is_announced
+            && let Some((name, closed)) = self.unclosed.last()
+        {
             self.folder
                 .put_note(&NoteName::Closed(name.clone()), &Note::Closed(*closed))?;
             self.unclosed.pop();
@@ -433,11 +477,23 @@ impl Writer {
 }
 
 /// Returns the size of the segment in bytes.
-fn put_segment(folder: &Folder, run: &RunName, segment: &Segment) -> Result<u64, Error> {
+fn put_segment(
+    folder: &Folder,
+    mark: &Mark,
+    run: &RunName,
+    segment: &Segment,
+) -> Result<u64, Error> {
     let failed = |error| Error::io("encode", "a segment", error);
     let path = run.segment(segment.name().map_err(failed)?);
     let bytes = segment.encode().map_err(failed)?;
     folder.create_folder(&run.folder())?;
     folder.put(&path, &bytes)?;
+    // The share may have been unmounted since the last listing.
+    if !folder.has_mark(mark)? {
+        return Err(Error::OtherFolder {
+            name: folder.location.to_string(),
+            cluster: mark.cluster,
+        });
+    }
     Ok(bytes.len() as u64)
 }

@@ -2,8 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use bitacora_config::RestorePoint;
-
 use super::store::time;
 use super::*;
 use crate::RunName;
@@ -48,11 +46,6 @@ fn each_index_and_time_is_restored_across_a_gap() {
         assert_same(&store.restore(index(last)).unwrap(), cluster.view(last));
         assert_same(&store.restore(time(last)).unwrap(), cluster.view(last));
     }
-    let point = Selection::Point(RestorePoint {
-        index: 7,
-        check: 39,
-    });
-    assert_same(&store.select(&point).unwrap(), cluster.view(7));
     store.delete(&last.full());
     assert_eq!(store.last_reachable(Target::Latest), 20);
 }

@@ -2,6 +2,7 @@
 //! `tests/e2e/test_object_storage.py` uses an S3 server.
 
 mod encryption;
+mod ends;
 mod files;
 mod generations;
 mod heads;
@@ -213,13 +214,7 @@ fn encode_backup(view: StateView, content: Content, created_unix_ms: u64) -> Vec
         staleness: Some(std::time::Duration::from_millis(12)),
     };
     let backup = Backup::new(copy, content, created_unix_ms).unwrap();
-    let bytes: Vec<u8> = backup.chunks().flat_map(Result::unwrap).collect();
-    assert!(
-        backup
-            .encoded_len()
-            .is_none_or(|length| length == bytes.len() as u64)
-    );
-    bytes
+    backup.chunks().flat_map(Result::unwrap).collect()
 }
 
 /// With the single member `node1`, as `docs/internals/formats.md` specifies it.

@@ -128,6 +128,10 @@ fn format_action(record: &Record) -> String {
             )
         }
         RecordKind::Cancel => format!("cancel {}", or_dash(record.idempotency_key.as_ref())),
+        RecordKind::Withheld => {
+            "a record about tokens or members, which the token of the backup could not read"
+                .to_owned()
+        }
         RecordKind::Upgrade => format!("upgrade to format {}", or_dash(record.format)),
         RecordKind::Expiry | RecordKind::Compaction | RecordKind::Read | RecordKind::Unknown => {
             record.kind.to_string()

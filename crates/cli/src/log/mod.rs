@@ -29,9 +29,6 @@ pub struct LogArgs {
     /// Show only this key
     #[arg(conflicts_with = "prefix")]
     key: Option<Key>,
-    /// As 0.2.0 has named the key
-    #[arg(long = "key", hide = true, conflicts_with_all = ["key", "prefix"])]
-    key_option: Option<Key>,
     /// Show only keys with this prefix
     #[arg(long)]
     prefix: Option<String>,
@@ -112,8 +109,7 @@ fn parse_last_index(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Fails if a page of the log cannot be read or parsed. A stream that is followed fails only with
 /// an error that is not transient.
-pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
-    args.key = args.key.or(args.key_option.take());
+pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     let mut client = args.client.client()?;
     // With `--from`, the stream itself begins with the earlier records, so no pages are read.
     if args.follow && (args.from.is_some() || args.client.curl) {

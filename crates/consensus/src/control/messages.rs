@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bitacora_api_types::NodeHealth;
 use serde::{Deserialize, Serialize};
 
-use crate::followers::{DiskSpace, HistoryLimits, LeaderClock};
+use crate::followers::{DeclaredTokens, DiskSpace, HistoryLimits, LeaderClock};
 use crate::identity::MemberRecord;
 
 /// Asks which node responds, and which cluster it belongs to.
@@ -25,6 +25,20 @@ pub(crate) struct Introduction {
     /// node's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bootstrap_node: Option<u64>,
+    /// From a node without a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) consent: Option<Consent>,
+}
+
+/// Whether a node takes part in a cluster that starts empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Consent {
+    /// It does not know yet.
+    Pending,
+    Given,
+    /// With the reason, and the ways on.
+    Refused(String),
 }
 
 /// From a bootstrap node: gives an identity to a node that has none.
@@ -88,6 +102,14 @@ pub(crate) struct CheckMembership {
     pub(crate) address: Option<ReportedAddress>,
 }
 
+/// The URLs of the sender and of the member that it means, for a receiver that may have lost its
+/// disk. A member without a leader sends it periodically, and a leader as a part of each [`Poll`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) from: String,
+    pub(crate) to: String,
+}
+
 /// The response to [`CheckMembership`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct MembershipReport {
@@ -116,6 +138,13 @@ pub(crate) struct Poll {
     pub(crate) records_cutoff: u64,
     #[serde(default)]
     pub(crate) clock: Option<LeaderClock>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) call: Option<Call>,
+    /// Whether the leader is in contact with a majority.
+    pub(crate) has_majority: bool,
+    /// The sender's `backup_dir`, if a majority shares that folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_backup_dir: Option<String>,
 }
 
 /// The response to [`Poll`].
@@ -126,6 +155,12 @@ pub(crate) struct PollReport {
     /// How much history the member wants to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history_limits: Option<HistoryLimits>,
+    /// `None` if the member has no credentials file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) declared_tokens: Option<DeclaredTokens>,
+    /// As in the [`Poll`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_backup_dir: Option<String>,
     /// The member's wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::messages::Consent;
 pub(crate) use self::messages::*;
 
 /// Timeout of a request.
@@ -65,6 +66,7 @@ requests! {
     "promote": Promote => Decision<Done>, CHANGE_TIMEOUT;
     "transfer_leadership": TransferLeadership => Decision<Done>, CHANGE_TIMEOUT;
     "check_membership": CheckMembership => MembershipReport, CALL_TIMEOUT;
+    "call": Call => Done, POLL_TIMEOUT;
     "disk_space": Poll => PollReport, POLL_TIMEOUT;
     "probe_link": ProbeLink => LinkReport, CHANGE_TIMEOUT;
     "remaining_leases": RemainingLeases => LeasePage, CALL_TIMEOUT;
@@ -78,7 +80,7 @@ impl ControlRequest {
     /// The cluster that the receiver must belong to.
     pub(crate) fn required_cluster(&self) -> Option<&str> {
         match self {
-            Self::Hello(_) | Self::Join(_) => None,
+            Self::Hello(_) | Self::Join(_) | Self::Call(_) => None,
             Self::Admit(Admit { cluster_id, .. })
             | Self::Promote(Promote { cluster_id, .. })
             | Self::TransferLeadership(TransferLeadership { cluster_id, .. })
@@ -136,10 +138,6 @@ impl Responder {
         }
     }
 
-    pub(crate) fn format(&self) -> Format {
-        Format::new(self.format)
-    }
-
     /// Whether it is the member with this id.
     pub(crate) fn is_member(&self, node: RaftId) -> bool {
         self.raft_id == Some(node.get())
@@ -170,10 +168,7 @@ impl Responder {
 
 /// The body of a response to a request that may be declined for now.
 #[derive(Serialize, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "the request is neither granted nor declined; if the leader runs an older release, transfer leadership to an upgraded node"
-)]
+#[serde(untagged, expecting = "the request is neither granted nor declined")]
 pub(crate) enum Decision<T> {
     // Serde tries the variants in this order, so a response with a reason to retry is never taken
     // for a grant.
@@ -238,7 +233,7 @@ pub(crate) async fn send_control_request<R: Request>(
 
     let response = transport.call(url, message, R::TIMEOUT).await?;
     let response: Response<R::Response> = serde_json::from_slice(&response).map_err(broken)?;
-    if response.responder.format() < Format::TIMELINES {
+    if response.responder.format < Format::NEWEST.get() {
         let reason = "it runs an older release; stop all nodes, and start them with the same one";
         return Err(PeerError::Broken(reason.to_owned()));
     }
@@ -285,6 +280,7 @@ mod tests {
                 ControlRequest::Promote(request) => encode_again(request, response),
                 ControlRequest::TransferLeadership(request) => encode_again(request, response),
                 ControlRequest::CheckMembership(request) => encode_again(request, response),
+                ControlRequest::Call(request) => encode_again(request, response),
                 ControlRequest::Poll(request) => encode_again(request, response),
                 ControlRequest::ProbeLink(request) => encode_again(request, response),
                 ControlRequest::RemainingLeases(request) => encode_again(request, response),

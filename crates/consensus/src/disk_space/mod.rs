@@ -32,8 +32,8 @@ pub use self::tracker::WriteCapacity;
 
 use self::clocks::PolledClock;
 use self::tracker::{SpaceChange, SpaceTracker, quorum_space};
-use super::control::{Poll, PollReport, send_control_request};
-use super::followers::{DiskSpace, HistoryLimits, PollResult, SpaceLevel};
+use super::control::{Call, Poll, PollReport, send_control_request};
+use super::followers::{DeclaredTokens, DiskSpace, HistoryLimits, PollResult, SpaceLevel};
 use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::{Member, Role, Status};
 
@@ -59,7 +59,12 @@ pub struct DiskSpaceMonitor {
     space: Arc<SpaceTracker>,
     /// What this node reports to its leader.
     history_limits: Arc<Mutex<Option<HistoryLimits>>>,
+    declared_tokens: Arc<Mutex<Option<Arc<DeclaredTokens>>>>,
     polled_clock: Arc<Mutex<Option<PolledClock>>>,
+    /// This node's `backup_dir`, if it knows that a majority shares that folder.
+    shared_backup_dir: Arc<Mutex<Option<String>>>,
+    /// The same, from the last other member that has said so.
+    announced_backup_dir: Arc<Mutex<Option<String>>>,
 }
 
 /// What a disk can take until the next check. Ordered by level, then by bytes.
@@ -106,7 +111,10 @@ impl DiskSpaceMonitor {
             raft,
             space: Arc::new(space),
             history_limits: Arc::default(),
+            declared_tokens: Arc::default(),
             polled_clock: Arc::default(),
+            shared_backup_dir: Arc::default(),
+            announced_backup_dir: Arc::default(),
         }
     }
 
@@ -124,8 +132,52 @@ impl DiskSpaceMonitor {
         *lock(&self.history_limits) = Some(limits);
     }
 
+    /// Sets what this node's credentials file declares.
+    pub fn set_declared_tokens(&self, tokens: DeclaredTokens) {
+        *lock(&self.declared_tokens) = Some(Arc::new(tokens));
+    }
+
+    /// The declarations of those voters that are known to have a credentials file. Only a leader
+    /// knows those of the others.
+    pub fn voter_declarations(&self, status: &Status) -> Vec<Arc<DeclaredTokens>> {
+        let me = self.raft.context().me.node;
+        let declarations = |node| {
+            if node == me {
+                lock(&self.declared_tokens).clone()
+            } else {
+                self.raft.followers().declared_tokens(node)
+            }
+        };
+        let voters = status.members.iter().filter(|member| member.is_voter);
+        voters
+            .filter_map(|voter| declarations(voter.node))
+            .collect()
+    }
+
+    /// From now on, the polls of this node and its reports say that the folder at `dir` is shared.
+    pub fn set_shared_backup_dir(&self, dir: String) {
+        *lock(&self.shared_backup_dir) = Some(dir);
+    }
+
+    /// What another member has last passed to [`Self::set_shared_backup_dir`].
+    pub fn announced_backup_dir(&self) -> Option<String> {
+        lock(&self.announced_backup_dir).clone()
+    }
+
+    fn record_announcement(&self, shared_backup_dir: Option<String>) {
+        if shared_backup_dir.is_some() {
+            *lock(&self.announced_backup_dir) = shared_backup_dir;
+        }
+    }
+
+    /// Whether a leader has polled this node since its start.
+    pub fn was_polled(&self) -> bool {
+        lock(&self.polled_clock).is_some()
+    }
+
     /// Responds to the poll of a leader.
     pub(crate) fn handle_poll(&self, poll: &Poll, health: NodeHealth) -> PollReport {
+        self.record_announcement(poll.shared_backup_dir.clone());
         let received = self.raft.context().os.clock.monotonic();
         *lock(&self.polled_clock) = poll.clock.map(|clock| PolledClock { clock, received });
         let space = self.local_space();
@@ -139,6 +191,8 @@ impl DiskSpaceMonitor {
             disk: space,
             health,
             history_limits: *lock(&self.history_limits),
+            declared_tokens: lock(&self.declared_tokens).as_deref().cloned(),
+            shared_backup_dir: lock(&self.shared_backup_dir).clone(),
             wall_unix_ms: Some(self.raft.context().os.clock.wall_unix_ms()),
         }
     }
@@ -399,12 +453,14 @@ impl DiskSpaceMonitor {
     async fn monitor_peers(self) {
         loop {
             let status = self.raft.status();
+            // A member that hangs must not delay the next round: an empty node listens for it.
+            let started = Instant::now();
             self.poll_peers(&status).await;
             // A new leader polls at once: until then, it would take all members for healthy.
             let polled_term = (status.role == Role::Leader).then_some(status.term);
             let is_elected =
                 |now: &Status| now.role == Role::Leader && Some(now.term) != polled_term;
-            let next_poll = Instant::now() + self.peer_poll_interval(&status);
+            let next_poll = started + self.peer_poll_interval(&status);
             self.raft.wait_for_leader(next_poll, is_elected).await;
         }
     }
@@ -438,7 +494,7 @@ impl DiskSpaceMonitor {
         join_all(others.map(|member| self.poll_member(status, member))).await;
     }
 
-    /// Asks a member for its health, disk space, format and clock, records the result, and returns
+    /// Asks a member for its health, disk space and clock, records the result, and returns
     /// the health.
     ///
     /// # Errors
@@ -482,6 +538,9 @@ impl DiskSpaceMonitor {
             cutoff: cutoffs.spared.last_changes.get(),
             records_cutoff: cutoffs.records.get(),
             clock: Some(self.leader_clock(status)),
+            call: Call::new(status, context.me.node, member),
+            has_majority: status.is_leader_with_quorum(self.raft.leader_lease()),
+            shared_backup_dir: lock(&self.shared_backup_dir).clone(),
         };
         let sent_at = self.raft.now();
         let response = send_control_request(&*context.transport, &member.url, &request).await?;
@@ -489,13 +548,14 @@ impl DiskSpaceMonitor {
             return Err(PeerError::unreachable("another node has its address"));
         }
         let report = response.body;
+        self.record_announcement(report.shared_backup_dir);
         let now_ms = whole_ms(context.os.clock.monotonic());
         Ok(PollResult {
             sent_at,
             health: report.health,
             disk: report.disk,
-            format: response.responder.format(),
             history_limits: report.history_limits,
+            declared_tokens: report.declared_tokens.map(Arc::new),
             // What the member's wall clock showed when this node's monotonic clock was zero.
             clock_origin_unix_ms: report
                 .wall_unix_ms

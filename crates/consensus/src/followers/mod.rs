@@ -5,6 +5,7 @@
 mod append_history;
 mod catch_up;
 mod clock;
+mod declared;
 mod disk;
 mod history;
 pub(crate) mod links;
@@ -14,6 +15,7 @@ mod vote_history;
 
 pub use self::clock::ClockSkew;
 pub(crate) use self::clock::LeaderClock;
+pub use self::declared::DeclaredTokens;
 pub use self::disk::{DiskSpace, SpaceLevel};
 pub(crate) use self::history::HistoryLimits;
 pub(crate) use self::member_status::PROMOTION_LAG_MAX;

@@ -14,17 +14,17 @@
 //!   truncate entries that are not committed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_api_types::{CatchUp, CatchUpPhase, HealthProblem, NodeHealth, SnapshotProgress};
 use bitacora_os::{LockGuard, lock};
-use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};
 use tokio::sync::watch;
 
 use super::append_history::AppendHistory;
 use super::catch_up::{CatchUpEstimator, RemainingWork};
+use super::declared::DeclaredTokens;
 use super::disk::DiskSpace;
 use super::history::HistoryLimits;
 use super::links::Links;
@@ -62,9 +62,8 @@ pub(crate) struct PollResult {
     pub(crate) sent_at: Duration,
     pub(crate) health: NodeHealth,
     pub(crate) disk: DiskSpace,
-    /// The newest format that it knows.
-    pub(crate) format: Format,
     pub(crate) history_limits: Option<HistoryLimits>,
+    pub(crate) declared_tokens: Option<Arc<DeclaredTokens>>,
     /// See [`ProgressTracker::clock_origin_unix_ms`].
     pub(crate) clock_origin_unix_ms: Option<u64>,
 }
@@ -488,12 +487,6 @@ impl ProgressTracker {
         }
     }
 
-    /// The newest format that `node` knows. `None` if it has missed the newest poll: it may
-    /// restart with an older binary.
-    pub(crate) fn supported_format(&self, node: RaftId) -> Option<Format> {
-        Some(self.table().members.get(&node)?.current_poll()?.format)
-    }
-
     /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
     /// milliseconds. `None`: not reported.
     pub(crate) fn clock_origin_unix_ms(&self, node: RaftId) -> Option<u64> {
@@ -527,6 +520,11 @@ impl ProgressTracker {
     /// The limits that `node` has last reported to this leader.
     pub(crate) fn history_limits(&self, node: RaftId) -> Option<HistoryLimits> {
         self.table().last_poll(node)?.history_limits
+    }
+
+    /// What `node` has last reported to this leader about its credentials file.
+    pub(crate) fn declared_tokens(&self, node: RaftId) -> Option<Arc<DeclaredTokens>> {
+        self.table().last_poll(node)?.declared_tokens.clone()
     }
 
     /// Clears the polled values: only a leader polls.

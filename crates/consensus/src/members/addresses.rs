@@ -88,6 +88,11 @@ pub enum RemovalReason {
         /// is the copy.
         original_url: Option<NodeUrl>,
     },
+    /// It has founded a cluster at the address of a member of another one.
+    Claimed {
+        /// The leader of that other cluster.
+        leader: NodeUrl,
+    },
     /// Its data must be quarantined, and it joins again.
     Rejoin(RejoinPlan),
     /// It was elected although its disk has lost entries, so it must restart.

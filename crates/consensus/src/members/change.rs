@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bitacora_api_types::{HealthProblem, NodeHealth};
-use bitacora_state::command::Format;
 use bitacora_types::{Index, NodeName, RaftId};
 use futures_util::future::BoxFuture;
 use tokio::sync::MutexGuard;
@@ -50,11 +49,6 @@ pub enum ChangeError {
          change was made"
     )]
     Deposed,
-    /// A node that wants to join cannot read the log.
-    #[error(
-        "this node runs an older release, which cannot read the log of this cluster; upgrade it"
-    )]
-    OldRelease,
     /// There is one change at a time.
     #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
@@ -251,23 +245,17 @@ impl Cluster {
         })
     }
 
-    /// Admits a node as a learner. `format` is the newest one that it knows.
+    /// Admits a node as a learner.
     ///
     /// # Errors
-    /// [`ChangeError::OldRelease`] if the cluster uses a newer format, and otherwise those of
-    /// [`Self::change_membership`].
+    /// Those of [`Self::change_membership`].
     pub(super) async fn admit_learner(
         &self,
         node: RaftId,
         member: MemberNode,
-        format: Format,
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
         let _guard = self.lock_membership(deadline).await?;
-        if format < self.inner.raft.view().format() {
-            return Err(ChangeError::OldRelease);
-        }
-
         let change = MembershipChange::Admit {
             name: member.name.clone(),
             node,

@@ -5,7 +5,6 @@ use std::fmt;
 use std::time::Duration;
 
 use bitacora_peer::{Refusal, RefusalReason};
-use bitacora_state::command::Format;
 use bitacora_types::{Index, NodeName, NodeUrl, RaftId};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -15,10 +14,10 @@ use super::bootstrap::new_cluster;
 use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::plan::{Force, MembershipChange};
 use crate::control::{
-    self, Admission, Admit, CheckMembership, CheckRejoin, ControlRequest, Done, DurabilityResponse,
-    ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, LinkReport,
-    MembershipStatus, Poll, PollReport, ProbeLink, Promote, RemainingLeases, ReserveRejoin,
-    Responder, Retry, StateHash, TransferLeadership,
+    self, Admission, Admit, Call, CheckMembership, CheckRejoin, ControlRequest, Done,
+    DurabilityResponse, ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage,
+    LinkReport, MembershipStatus, Poll, PollReport, ProbeLink, Promote, RemainingLeases,
+    ReserveRejoin, Responder, Retry, StateHash, TransferLeadership,
 };
 use crate::identity::{MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
@@ -70,6 +69,9 @@ impl Cluster {
     /// it is for another cluster, [`RefusalReason::NotReady`] if the response cannot be encoded.
     pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
         let request = control::decode_request(&body)?;
+        if let ControlRequest::Poll(poll) = &request {
+            self.check_claim(poll);
+        }
         self.check_cluster(&request)?;
         let me = self.responder();
         match request {
@@ -96,6 +98,7 @@ impl Cluster {
             ControlRequest::CheckMembership(request) => {
                 me.respond::<CheckMembership>(self.handle_membership_check(request).await)
             }
+            ControlRequest::Call(_) => me.respond::<Call>(Done {}),
             ControlRequest::Poll(request) => me.respond::<Poll>(self.handle_poll(&request).await),
             ControlRequest::ProbeLink(request) => {
                 let is_up = self.can_reach(RaftId::new(request.to)).await;
@@ -164,11 +167,10 @@ impl Cluster {
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         let Joiner { node, name, url } = joiner;
         if self.admitted_at(node).is_none() {
-            let format = self
-                .check_joiner(&name, &url)
+            self.check_joiner(&name, &url)
                 .await
                 .map_err(Retry::because)?;
-            self.admit_learner(node, MemberNode::new(name, url), format, deadline)
+            self.admit_learner(node, MemberNode::new(name, url), deadline)
                 .await
                 .map_err(|error| self.retry_at_leader(&error))?;
         }
@@ -193,13 +195,12 @@ impl Cluster {
         committed.log_id().map(|log_id| log_id.index)
     }
 
-    /// Checks the address of a node that wants to join. Returns the newest format that the node
-    /// knows, or why it cannot be admitted.
-    async fn check_joiner(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
+    /// Checks the address of a node that wants to join. The error says why it cannot be admitted.
+    async fn check_joiner(&self, name: &NodeName, url: &NodeUrl) -> Result<(), String> {
         if let Some(conflict) = self.loopback_conflict(url) {
             return Err(conflict);
         }
-        let format = self.probe_joining_node(name, url).await?;
+        self.probe_joining_node(name, url).await?;
         let members = self.inner.raft.members();
         let occupant = members
             .iter()
@@ -210,7 +211,7 @@ impl Cluster {
                 "{url} is the address of {other}; remove {other} first"
             ));
         }
-        Ok(format)
+        Ok(())
     }
 
     /// Why a node at `url` could not reach all members: one advertises a loopback address.
@@ -228,16 +229,14 @@ impl Cluster {
         ))
     }
 
-    /// Asks the node that wants to join at the address that it gives. Returns the newest format
-    /// that it knows, or why it cannot be admitted: another node responds there, or none.
-    async fn probe_joining_node(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
+    /// Asks the node that wants to join at the address that it gives. Fails if another node
+    /// responds there, or none.
+    async fn probe_joining_node(&self, name: &NodeName, url: &NodeUrl) -> Result<(), String> {
         let advice = format!(
             "start {name} with --advertise and a URL at which the other nodes reach it, not {url}"
         );
         match self.identify_peer(url).await {
-            Ok(peer) if peer.name == name.as_str() && peer.cluster_id.is_none() => {
-                Ok(peer.format())
-            }
+            Ok(peer) if peer.name == name.as_str() && peer.cluster_id.is_none() => Ok(()),
             Ok(peer) => Err(format!(
                 "{} responds at {url}, not {name}; {advice}",
                 peer.name

@@ -5,6 +5,7 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod change;
 mod check_round;
+mod claim;
 mod handlers;
 mod leaderless_reason;
 mod links;
@@ -96,6 +97,7 @@ impl Cluster {
     pub(super) fn spawn_tasks(&self) {
         self.spawn_integrity_checker();
         self.spawn_reconciler();
+        self.spawn_caller();
     }
 
     fn disk_integrity(&self) -> &watch::Sender<DiskIntegrity> {

@@ -101,14 +101,6 @@ pub enum ProposeError {
     /// file. Nothing was proposed.
     #[error("the disk of {0} has no space for an entry of this length")]
     DiskFull(NodeName, DiskSpace),
-    /// Some members may be unable to read the command. Nothing was proposed.
-    #[error("not all members know this command")]
-    NotUpgraded {
-        /// They run an older release.
-        outdated: Vec<NodeName>,
-        /// They have not responded to the leader yet.
-        unresponsive: Vec<NodeName>,
-    },
     /// Consensus has stopped; the node is about to exit.
     #[error("consensus has stopped: {0}")]
     Stopped(String),

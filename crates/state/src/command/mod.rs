@@ -112,11 +112,8 @@ pub enum Command {
     },
     /// Ensures that a write that has not been applied yet never will be.
     Cancel { id: WriteId },
-    /// From now on, the log may have commands of this format.
-    Upgrade {
-        /// All members support it.
-        format: Format,
-    },
+    /// From now on, the log may have commands of this format. Only logs before format 15 have it.
+    Upgrade { format: Format },
     /// Changes the tokens.
     Token(TokenChange),
     /// Makes the older records unreadable, so that nodes may remove them. It changes no key.
@@ -143,7 +140,7 @@ impl Command {
         })
     }
 
-    /// The format that the cluster must have before this command is proposed.
+    /// The oldest format that has this command.
     pub fn format(&self) -> Format {
         let has_ttl = |op: &TxnOp| matches!(op, TxnOp::Put { expiry, .. } if expiry.grants_lease());
         let reads_type = |op: &TxnOp| {

@@ -60,6 +60,10 @@ pub enum TokenChange {
         /// The administrator who accepts it.
         by: PrincipalName,
     },
+    /// Refuses a declared token until it is resumed.
+    Suspend { id: TokenId },
+    /// Accepts a suspended token again.
+    Resume { id: TokenId },
 }
 
 impl TokenChange {
@@ -72,7 +76,9 @@ impl TokenChange {
             Self::Renew { .. }
             | Self::Declare { .. }
             | Self::Revoke { .. }
-            | Self::Expire { .. } => {
+            | Self::Expire { .. }
+            | Self::Suspend { .. }
+            | Self::Resume { .. } => {
                 return None;
             }
         };
@@ -85,6 +91,7 @@ impl TokenChange {
     /// The oldest format that has it.
     pub(super) fn format(&self) -> Format {
         match self {
+            Self::Suspend { .. } | Self::Resume { .. } => Format::SUSPENSIONS,
             Self::Keep { .. } => Format::TOKEN_MAKERS,
             Self::Create(new) if new.maker.is_some() => Format::TOKEN_MAKERS,
             Self::Rotate { new, .. } | Self::Declare { new, .. } if new.maker.is_some() => {

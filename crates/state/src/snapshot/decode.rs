@@ -194,6 +194,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         if view.format() >= Format::DECLARATIONS {
             self.tombstones(&mut view.tokens)?;
         }
+        if view.format() >= Format::SUSPENSIONS {
+            self.suspensions(&mut view.tokens)?;
+        }
         view.compacted_index = Index::new(self.u64("compacted index")?);
         view.discarded.index = Index::new(self.u64("discarded index")?);
         view.discarded.unix_ms = self.u64("discarded time")?;
@@ -537,6 +540,19 @@ impl<'a, R: Read> Decoder<'a, R> {
                 ));
             }
             tokens.add_tombstone(id);
+        }
+        Ok(())
+    }
+
+    fn suspensions(&mut self, tokens: &mut Tokens) -> Result<(), SnapshotError> {
+        for _ in 0..self.u64("suspensions")? {
+            let id = TokenId::new(self.u64("suspension")?);
+            let is_in_order = tokens.suspended.get_max() < Some(&id);
+            if !is_in_order || tokens.suspend(id) != TokenOutcome::Applied {
+                return Err(SnapshotError::Corrupt(
+                    "the suspension of a token is not valid",
+                ));
+            }
         }
         Ok(())
     }

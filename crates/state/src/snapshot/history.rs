@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef, narrow};
 use bytes::{Buf, BufMut};
@@ -13,7 +14,7 @@ use bytes::{Buf, BufMut};
 use super::SnapshotError;
 use crate::command::Cutoffs;
 use crate::kv::{StateView, with_digest};
-use crate::record::{HistoryItem, NumberedItem, Sequence};
+use crate::record::{Action, HistoryItem, NumberedItem, RecordHeader, Sequence};
 use crate::tables::{Frontier, HistoryStart, ReadError};
 use crate::values::{DiscardValues, ValueSink, reference};
 
@@ -62,6 +63,7 @@ pub struct History {
     view: StateView,
     start: Index,
     earlier_changes_end: Index,
+    has_admin_records: bool,
 }
 
 impl History {
@@ -74,7 +76,16 @@ impl History {
             view,
             start,
             earlier_changes_end,
+            has_admin_records: true,
         }
+    }
+
+    /// Withholds the records that only an administrator may see. Each leaves a placeholder, because
+    /// the history has no gaps.
+    #[must_use]
+    pub const fn without_admin_records(mut self) -> Self {
+        self.has_admin_records = false;
+        self
     }
 
     /// The index from which no record is missing.
@@ -92,7 +103,20 @@ impl History {
             },
             included: BTreeSet::new(),
         };
-        self.items().flat_map(move |item| encoder.encode(item))
+        self.items()
+            .flat_map(move |item| encoder.encode(item.map(|item| self.withhold(item))))
+    }
+
+    fn withhold(&self, mut numbered: NumberedItem) -> NumberedItem {
+        let header = numbered.item.header();
+        if !self.has_admin_records && header.action.needs_admin() {
+            let placeholder = RecordHeader {
+                record: header.record.clone(),
+                ..RecordHeader::of_cluster(header.position, header.wall_unix_ms, Action::Withheld)
+            };
+            numbered.item = HistoryItem::Unchanged(Arc::new(placeholder), None);
+        }
+        numbered
     }
 
     /// An error skips the rest of its table.

@@ -4,10 +4,13 @@
 {{- end -}}
 {{- if or $tokens .Values.certificates -}}
 {{- $_ := required "tokens and certificates need existingSecret" .Values.existingSecret -}}
-{{- if and (keys .Values.certificates | join "" | contains "*") (not (hasKey .Values.certificates "*")) -}}
-{{- fail "the name of a certificate is not a pattern; add \"*\" for all other names" -}}
 {{- end -}}
-# The nodes reload it, so a change of rights replaces no pod.
+{{- if and .Values.certificates (not (hasKey .Values.certificates "*")) -}}
+{{- fail "certificates must say what all others may do, and a name is no pattern. To refuse them, add \"*\": {}. To allow them all keys, add \"*\": {read: [\"\"], write: [\"\"], metrics: true}" -}}
+{{- end -}}
+{{- if .Values.existingSecret -}}
+# The nodes reload it, so a change of rights replaces no pod. It stays without entries, because only a
+# file that lacks a token suspends it.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -2,7 +2,6 @@
 {{- $scheme := empty .Values.existingSecret | ternary "HTTP" "HTTPS" -}}
 {{- $initialMembers := int (min 3 .Values.replicaCount) -}}
 {{- $tokens := include "bitacora.tokens" . | fromJson -}}
-{{- $hasCredentials := or $tokens .Values.certificates -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -101,10 +100,10 @@ spec:
             {{- if .Values.existingSecret }}
             - name: BITACORA_CLUSTER_SECRET_FILE
               value: /etc/bitacora/cluster.secret
-            {{- end }}
-            {{- if $hasCredentials }}
+            {{- if or $tokens .Values.certificates (not .Values.options.BITACORA_CREDENTIALS_FILE) }}
             - name: BITACORA_CREDENTIALS_FILE
               value: /etc/bitacora-credentials/credentials.toml
+            {{- end }}
             {{- end }}
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
@@ -215,8 +214,6 @@ spec:
             - name: secret
               mountPath: /etc/bitacora
               readOnly: true
-            {{- end }}
-            {{- if $hasCredentials }}
             - name: credentials
               mountPath: /etc/bitacora-credentials
               readOnly: true
@@ -240,8 +237,6 @@ spec:
             secretName: {{ .Values.existingSecret }}
             # Only for the group that fsGroup names.
             defaultMode: 0440
-        {{- end }}
-        {{- if $hasCredentials }}
         # A missing Secret of one client does not stop the nodes. `bitacora doctor` reports it.
         - name: credentials
           projected:

@@ -711,6 +711,17 @@ spec:
             description: "If a majority of the disks is lost, so are these writes. First run bitacora doctor, which shows why the uploads fail."
             runbook: docs/runbooks/BitacoraBackupOld.md
 
+        - alert: BitacoraBackupFolderMissing
+          expr: |
+            bitacora_backup_folder_missing{job="bitacora"} == 1
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} does not find its backup folder."
+            description: "While this node leads, nothing is saved. First check that the share with backup_dir is mounted."
+            runbook: docs/runbooks/BitacoraBackupFolderMissing.md
+
     # A conflict must fire within a minute: the leader needs 20 s, then come a scrape and this interval.
     - name: bitacora-backup-heads
       interval: 5s

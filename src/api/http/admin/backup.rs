@@ -1,8 +1,7 @@
 //! `GET /v1/backup`: the state of this node at one index, as a file.
 //!
 //! Unless the client asks for `consistency=stale`, the backup has everything that was acknowledged
-//! before the request. It has the history only for an administrator, because the records show
-//! deleted values, tokens and members.
+//! before the request. It has the records that the client may see in the log.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
@@ -41,10 +40,9 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
     let content = if is_admin {
         Content::KeysAndHistory
     } else {
-        Content::Keys
+        Content::KeysAndPublicHistory
     };
     let backup = app.store.backup(content)?;
-    let length = backup.encoded_len();
     let head = backup.header.clone();
     let chunks = transfer.start(
         Index::new(head.index),
@@ -59,9 +57,6 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
     let media = HeaderValue::from_static("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, media);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Some(length) = length {
-        headers.insert(header::CONTENT_LENGTH, length.into());
-    }
     headers.insert(INDEX, head.index.into());
     let flag = |is_set| HeaderValue::from_static(if is_set { "true" } else { "false" });
     headers.insert("bitacora-current", flag(head.current));

@@ -1,5 +1,6 @@
 //! Tokens: the routes below `/v1/tokens`, and `GET /v1/token`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -201,13 +202,14 @@ fn to_token_json(token: &Token) -> api::Token {
 /// `GET /v1/tokens`.
 pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiError> {
     let find = |store: &Store| {
-        Ok(Tokens {
-            tokens: store
-                .tokens()
-                .iter()
-                .map(|token| to_token_json(token))
-                .collect(),
-        })
+        let tokens = store.with_state(|state| {
+            let describe = |(id, token): (TokenId, &Arc<Token>)| api::Token {
+                suspended: state.is_suspended(id).then_some(true),
+                ..to_token_json(token)
+            };
+            state.tokens().map(describe).collect()
+        });
+        Ok(Tokens { tokens })
     };
     context.read_on_leader(find).await
 }

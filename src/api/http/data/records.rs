@@ -134,6 +134,7 @@ pub(super) const fn record_kind(action: &Action) -> RecordKind {
         Action::Leader(_) => RecordKind::Leader,
         Action::Membership { .. } => RecordKind::Membership,
         Action::Restore { .. } => RecordKind::Restore,
+        Action::Withheld => RecordKind::Withheld,
     }
 }
 
@@ -154,7 +155,8 @@ fn action_json(action: &Action) -> Record {
         | Action::Lease
         | Action::Compaction
         | Action::Read
-        | Action::Cancel => Record::default(),
+        | Action::Cancel
+        | Action::Withheld => Record::default(),
         Action::Undo(index) => Record {
             undoes: Some(index.get()),
             ..Record::default()

@@ -9,7 +9,7 @@ use bitacora_config::{Bootstrap, Peer};
 use bitacora_peer::PeerError;
 use bitacora_types::{InstanceId, NodeName, NodeUrl};
 
-use crate::control::{BootstrapMode, Introduction, Response};
+use crate::control::{BootstrapMode, Consent, Introduction, Response};
 use crate::identity::MemberRecord;
 
 /// Continues a sentence, before the advice to correct an option.
@@ -126,6 +126,7 @@ pub(super) struct ReadyPeer {
     pub(crate) name: NodeName,
     pub(crate) url: NodeUrl,
     instance: Option<u64>,
+    pub(super) consent: Consent,
 }
 
 /// A node that has reported that it belongs to a cluster.
@@ -252,6 +253,7 @@ impl DiscoveryRound {
                 name,
                 url: url.clone(),
                 instance,
+                consent: response.body.consent.clone().unwrap_or(Consent::Given),
             });
         }
     }

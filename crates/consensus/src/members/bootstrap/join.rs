@@ -144,7 +144,10 @@ impl Bootstrapper {
 
     /// Asks all nodes at the same time who they are, so that a silent one does not delay the
     /// others.
-    async fn probe_all(&self, urls: &[NodeUrl]) -> Vec<Result<Response<Introduction>, PeerError>> {
+    pub(super) async fn probe_all(
+        &self,
+        urls: &[NodeUrl],
+    ) -> Vec<Result<Response<Introduction>, PeerError>> {
         join_all(
             urls.iter()
                 .map(|url| send_control_request(&*self.transport, url, &Hello {})),
@@ -218,7 +221,7 @@ impl Bootstrapper {
                 join_as: self.config.join_as,
             }),
             members: members.collect::<Result<_, _>>().map_err(invalid)?,
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         })
     }
 }

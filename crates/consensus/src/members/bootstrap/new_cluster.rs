@@ -14,9 +14,10 @@
 //! - A node does not vote before its identity is durable.
 //! - A node with an identity never accepts another one.
 //! - A node with an empty disk never bootstraps a cluster with a node that already belongs to
-//!   one.
+//!   one, nor after a cluster has called it (`founding`).
 //! - A [`Restore`] runs only where a bootstrap would, and if it fails, no bootstrap follows.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ use tokio::sync::watch;
 use super::discovery::{ClusterMember, DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
 use crate::context::STARTUP_GRACE;
 use crate::control::{
-    self, BootstrapMode, ControlRequest, Done, Hello, Introduction, Join, Responder,
+    self, BootstrapMode, Consent, ControlRequest, Done, Hello, Introduction, Join, Poll, Responder,
     send_control_request,
 };
 use crate::identity::{self, Identity, IdentityError, InitialMember, random_raft_id};
@@ -133,8 +134,11 @@ pub struct Bootstrapper {
     /// Held while an identity is written, so that two bootstraps cannot both write one.
     write_lock: Mutex<()>,
     /// When this node began to wait for a cluster.
-    started_at: Duration,
-    wait_log: WaitLog,
+    pub(super) started_at: Duration,
+    pub(super) wait_log: WaitLog,
+    /// The members of clusters that have called this node.
+    pub(super) callers: watch::Sender<BTreeSet<NodeUrl>>,
+    pub(super) consent: Mutex<Consent>,
     /// When this node last found that all silent members refuse connections.
     absence_confirmed_at: Mutex<Option<Duration>>,
 }
@@ -185,6 +189,8 @@ impl Bootstrapper {
             previous_cluster,
             started_at: os.clock.monotonic(),
             wait_log: WaitLog::default(),
+            callers: watch::Sender::default(),
+            consent: Mutex::new(Consent::Given),
             absence_confirmed_at: Mutex::new(None),
             config,
             os,
@@ -264,7 +270,8 @@ impl Bootstrapper {
     }
 
     /// Makes one attempt to get an identity, in the way that the options prescribe. `None` if the
-    /// cluster that this node was joining is gone, or the restore has failed.
+    /// cluster that this node was joining is gone, the restore has failed, or a node does not agree
+    /// to start empty.
     async fn bootstrap_or_join(
         &self,
         restore: Option<&dyn Restore>,
@@ -273,8 +280,8 @@ impl Bootstrapper {
             name: self.config.name.clone(),
             url: self.config.advertise.clone(),
         };
-        let members = match &self.config.bootstrap {
-            Bootstrap::SingleNode => vec![me],
+        let (members, ready) = match &self.config.bootstrap {
+            Bootstrap::SingleNode => (vec![me], Vec::new()),
             Bootstrap::Static { members, join_urls } => {
                 let others: Vec<_> = members
                     .iter()
@@ -284,16 +291,17 @@ impl Bootstrapper {
                 if !self.me.is_bootstrap_node {
                     return self.wait_for_bootstrap(&others, join_urls).await;
                 }
-                if let DiscoveryResult::ExistingCluster(cluster) =
-                    self.discover_peers(&others, join_urls).await?
-                {
-                    return self
-                        .join(&cluster, &all_peer_urls(&others, join_urls))
-                        .await;
-                }
+                let ready = match self.discover_peers(&others, join_urls).await? {
+                    DiscoveryResult::ExistingCluster(cluster) => {
+                        return self
+                            .join(&cluster, &all_peer_urls(&others, join_urls))
+                            .await;
+                    }
+                    DiscoveryResult::AllReady(ready) => ready,
+                };
                 let mut members = members.clone();
                 members.sort();
-                members
+                (members, ready)
             }
             Bootstrap::LegacyLeader(urls) => {
                 let others: Vec<_> = urls.iter().map(ExpectedPeer::from).collect();
@@ -301,7 +309,7 @@ impl Bootstrapper {
                     DiscoveryResult::ExistingCluster(cluster) => {
                         return self.join(&cluster, urls).await;
                     }
-                    DiscoveryResult::AllReady(ready) => discovered_members(me, ready)?,
+                    DiscoveryResult::AllReady(ready) => (discovered_members(me, &ready)?, ready),
                 }
             }
             Bootstrap::LegacyFollower(url) => {
@@ -311,6 +319,16 @@ impl Bootstrapper {
             }
             Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
+
+        if members.len() == 1 {
+            self.listen_for_call().await;
+        }
+        if self.is_called() {
+            return self.join_callers().await;
+        }
+        if restore.is_none() && !self.may_start_empty(&ready) {
+            return Ok(None);
+        }
 
         let identity = self.generate_identity(members);
         let Some(restore) = restore else {
@@ -357,9 +375,8 @@ impl Bootstrapper {
             Bootstrap::Static { join_urls, .. } => join_urls.as_slice(),
             _ => &[],
         };
-        if let DiscoveryResult::ExistingCluster(_) =
-            self.discover_peers(&others, optional_peers).await?
-        {
+        let found = self.discover_peers(&others, optional_peers).await?;
+        if matches!(found, DiscoveryResult::ExistingCluster(_)) || self.is_called() {
             return Ok(None);
         }
 
@@ -396,7 +413,7 @@ impl Bootstrapper {
             has_log: false,
             joined: None,
             members,
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         }
     }
 
@@ -441,16 +458,22 @@ impl Bootstrapper {
                 }
                 Ok(_) => match round.blockers(&self.me.mode) {
                     Some(blockers) => self.report_round(&round, &format!("{waiting}: {blockers}")),
-                    None => {
-                        if self.set_progress(StartupPhase::FindingCluster, &waiting) {
-                            let absent = names.join(", ");
-                            tracing::info!(event = "waiting", absent, "{waiting}");
-                        }
-                    }
+                    None => self.report_waiting(&names.join(", "), &waiting),
                 },
                 Err(conflict) => self.report_progress(&conflict),
             }
             tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Reports that only the bootstrap node at `absent` can go on.
+    fn report_waiting(&self, absent: &str, waiting: &str) {
+        let text = match self.consent() {
+            Consent::Refused(why) => format!("{waiting}, but not of an empty one: {why}"),
+            Consent::Pending | Consent::Given => waiting.to_owned(),
+        };
+        if self.set_progress(StartupPhase::FindingCluster, &text) {
+            tracing::info!(event = "waiting", absent, "{text}");
         }
     }
 
@@ -613,10 +636,19 @@ impl Bootstrapper {
             instance: Some(self.me.instance.get()),
             ..Responder::new(&self.config.name)
         };
-        match control::decode_request(request)? {
+        let request = control::decode_request(request)?;
+        if let ControlRequest::Poll(Poll {
+            call: Some(call), ..
+        })
+        | ControlRequest::Call(call) = &request
+        {
+            self.record_call(call);
+        }
+        match request {
             ControlRequest::Hello(_) => me.respond::<Hello>(Introduction {
                 bootstrap_mode: Some(self.me.mode.clone()),
                 bootstrap_node: *lock(&self.bootstrap_instance),
+                consent: Some(self.consent()),
                 ..Introduction::default()
             }),
             ControlRequest::Join(request) => {
@@ -678,7 +710,7 @@ impl Bootstrapper {
             has_log: false,
             joined: None,
             members,
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         })
     }
 
@@ -731,9 +763,9 @@ fn wrong_cluster(why: &str) -> Refusal {
 }
 
 /// The initial members when the options give only addresses: this node, then those that it found.
-fn discovered_members(me: Peer, ready: Vec<ReadyPeer>) -> Result<Vec<Peer>, BootstrapError> {
+fn discovered_members(me: Peer, ready: &[ReadyPeer]) -> Result<Vec<Peer>, BootstrapError> {
     let mut members = vec![me];
-    for ReadyPeer { name, url, .. } in ready {
+    for ReadyPeer { name, url, .. } in ready.iter().cloned() {
         if members.iter().any(|member| member.name == name) {
             return Err(BootstrapError::DuplicateName(name));
         }
@@ -1083,7 +1115,7 @@ mod tests {
             has_log: false,
             joined: None,
             members: Vec::new(),
-            format: Format::TIMELINES,
+            format: Format::NEWEST,
         };
         network.register(5001, UninitializedNode(identity, InstanceId::new(1)));
         node

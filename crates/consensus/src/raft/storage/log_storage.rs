@@ -103,7 +103,7 @@ impl LogStorage {
             timeline: None,
         };
         if entry.payload == EntryPayload::Blank {
-            stamp.format = Some(Format::TIMELINES);
+            stamp.format = Some(Format::NEWEST);
             stamp.timeline = Some(TimelineId::from_bytes(os.random.next_bytes16()));
             *lock(&self.own_timeline) = stamp.timeline;
         }

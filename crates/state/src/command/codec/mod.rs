@@ -54,6 +54,8 @@ const KIND_ANNOTATED: u8 = 21;
 const KIND_KEEP_TOKEN: u8 = 22;
 const KIND_SPARING_RETENTION: u8 = 23;
 const KIND_ERASE: u8 = 24;
+const KIND_SUSPEND_TOKEN: u8 = 25;
+const KIND_RESUME_TOKEN: u8 = 26;
 
 const PRECONDITION_NONE: u8 = 0;
 const PRECONDITION_ABSENT: u8 = 1;
@@ -152,6 +154,8 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
         Command::Token(TokenChange::Declare { .. }) => KIND_DECLARE_TOKEN,
         Command::Token(TokenChange::Keep { .. }) => KIND_KEEP_TOKEN,
+        Command::Token(TokenChange::Suspend { .. }) => KIND_SUSPEND_TOKEN,
+        Command::Token(TokenChange::Resume { .. }) => KIND_RESUME_TOKEN,
         Command::Discard(_) => KIND_DISCARD,
         Command::Retention(Retention { spared: None, .. }) => KIND_RETENTION,
         Command::Retention(_) => KIND_SPARING_RETENTION,
@@ -324,6 +328,12 @@ impl Decoder<'_> {
             KIND_KEEP_TOKEN => Command::Token(TokenChange::Keep {
                 id: TokenId::new(self.u64("token id")?),
                 by: self.text("administrator")?,
+            }),
+            KIND_SUSPEND_TOKEN => Command::Token(TokenChange::Suspend {
+                id: TokenId::new(self.u64("token id")?),
+            }),
+            KIND_RESUME_TOKEN => Command::Token(TokenChange::Resume {
+                id: TokenId::new(self.u64("token id")?),
             }),
             KIND_RETENTION => Command::Retention(self.retention()?),
             KIND_SPARING_RETENTION => {

@@ -66,6 +66,7 @@ pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
             out.put_u64_le(id.get());
             out.put_u64_le(*expires_unix_ms);
         }
+        TokenChange::Suspend { id } | TokenChange::Resume { id } => out.put_u64_le(id.get()),
         TokenChange::Keep { id, by } => {
             out.put_u64_le(id.get());
             put_text(out, by.as_str());
