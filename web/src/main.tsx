@@ -3,7 +3,7 @@
 import { KeyRound, Network, ScrollText, Wrench, Zap } from 'lucide';
 import { render } from 'preact';
 import { useEffect, useLayoutEffect, useReducer, useState } from 'preact/hooks';
-import { Account, IgnoredTokenNotice, Login } from './app/account';
+import { Account, InvalidTokenNotice, Login } from './app/account';
 import { Bar, type Section } from './app/bar';
 import { HealthBanner, HealthMark, useReadiness } from './app/health';
 import { allowsFaults, useFrames } from './cluster/frames';
@@ -133,7 +133,7 @@ function Console({ signIn, redraw }: Props) {
             />
             <main class={parent === '#try' || parent === '#break' ? 'wide' : undefined}>
                 {!isAboutCluster && <HealthBanner frame={frame} isReady={isReady} />}
-                <IgnoredTokenNotice />
+                <InvalidTokenNotice />
                 <Announcements />
                 <ErrorBoundary>{content()}</ErrorBoundary>
             </main>

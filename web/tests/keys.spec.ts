@@ -585,5 +585,5 @@ test('on an open cluster, the page says when its token no longer names the autho
     await signIn(page, node!.createToken('ana', '--admin'));
     await expect(button(page, 'ana')).toBeVisible();
     node!.command('token', 'revoke', 'ana');
-    await expect(section(page)).toContainText('your writes are anonymous');
+    await expect(section(page)).toContainText('Your writes are refused');
 });

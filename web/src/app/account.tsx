@@ -175,15 +175,15 @@ export function Account({ signIn }: { signIn: SignIn }) {
     );
 }
 
-/** On a cluster that needs no token, a revoked one would silently make the writes anonymous. */
-export function IgnoredTokenNotice() {
+/** On a cluster that needs no token, a revoked one still reads, but cannot write. */
+export function InvalidTokenNotice() {
     if (!token || useSession().name) return null;
     return (
         <p class="notice warn" role="status">
             <strong>{invalid()}</strong>{' '}
             {t(
-                'Until you sign in again, your writes are anonymous.',
-                'Hasta que vuelvas a entrar, tus escrituras son anónimas.',
+                'Your writes are refused until you sign in again, or stay anonymous.',
+                'Tus escrituras se rechazan hasta que vuelvas a entrar o sigas como anónimo.',
             )}
         </p>
     );
