@@ -309,9 +309,9 @@ def test_logbook_guide(tmp_path, base_port):
 
 
 def test_backup_guide(tmp_path, base_port):
-    follow(["docs/guides/backup.md"], base_port, tmp_path)
+    follow(["docs/backups.md"], base_port, tmp_path)
 
 
 def test_security_guide(tmp_path, base_port, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    follow(["docs/guides/security.md"], base_port, tmp_path)
+    follow(["docs/security.md"], base_port, tmp_path)
