@@ -264,6 +264,8 @@ class Installation:
 
     def assert_stored(self, writes):
         acknowledged = {f"w/{line.split()[1]}" for line in writes if line.startswith("ok")}
+        # After a restart, DNS may keep the leader from this pod for a while.
+        self.wait("b list w/")
         assert acknowledged <= set(re.findall(r"\bw/\d+", self.sh("b list w/")))
 
     @contextlib.contextmanager
