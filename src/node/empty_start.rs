@@ -17,10 +17,10 @@ impl Node {
     /// `backup_dir`, unless somebody has asked for a restore.
     pub(super) fn unrestored_backup_dir(&self) -> Option<&Location> {
         let backups = &self.config.backups;
-        backups
-            .dir
-            .as_ref()
-            .filter(|_| backups.restore_from.is_none())
+        if backups.restore_from.is_some() {
+            return None;
+        }
+        backups.dir.as_ref()
     }
 
     /// Keeps telling `bootstrapper` whether the cluster may start empty. Cancel-safe.

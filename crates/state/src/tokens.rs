@@ -342,8 +342,10 @@ impl Tokens {
 
     /// Also used to load a snapshot.
     pub(super) fn suspend(&mut self, id: TokenId) -> TokenOutcome {
-        let token = self.by_id.get(&id).filter(|_| id.is_declared());
-        if token.is_none_or(|token| token.name.is_certificate()) {
+        let Some(token) = self.by_id.get(&id) else {
+            return TokenOutcome::NotFound;
+        };
+        if !id.is_declared() || token.name.is_certificate() {
             return TokenOutcome::NotFound;
         }
         if self.suspended.insert(id).is_some() {

@@ -86,10 +86,10 @@ impl StateView {
 
     /// A token, if it exists and is not suspended.
     pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
-        self.tokens
-            .by_id
-            .get(&id)
-            .filter(|_| !self.is_suspended(id))
+        if self.is_suspended(id) {
+            return None;
+        }
+        self.tokens.by_id.get(&id)
     }
 
     /// Whether a token exists, but allows nothing (TN8). Only [`Self::token`] hides it.

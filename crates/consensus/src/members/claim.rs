@@ -36,7 +36,10 @@ impl Call {
     /// The URL of the caller, if the call is meant for the node at `own`.
     pub(super) fn caller_of(&self, own: &NodeUrl) -> Option<NodeUrl> {
         let to: NodeUrl = self.to.parse().ok()?;
-        self.from.parse().ok().filter(|_| to.is_same_address(own))
+        if !to.is_same_address(own) {
+            return None;
+        }
+        self.from.parse().ok()
     }
 }
 

@@ -156,8 +156,7 @@ fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
         .chain(counted(view.writes.len(), writes))
         .chain(counted(view.leases_len(), leases))
         .chain(counted(view.tokens_len(), tokens))
-        .chain(tombstone_list(view).map(Section::Number))
-        .chain(suspension_list(view).map(Section::Number))
+        .chain(token_id_lists(view).map(Section::Number))
         .chain(cutoffs.map(Section::Number))
         .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
         .chain(lost_list(view).map(Section::Number))
@@ -180,20 +179,17 @@ fn counted<'a>(
     once(Section::Number(count as u64)).chain(elements)
 }
 
-/// The number of the tombstones and their ids, if the format has them.
-fn tombstone_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
-    let tombstones = &view.tokens.tombstones;
-    let count = (view.format() >= Format::DECLARATIONS).then_some(tombstones.len() as u64);
-    count
-        .into_iter()
-        .chain(tombstones.iter().map(|id| id.get()))
-}
-
-/// The number of the suspended tokens and their ids, if the format has them.
-fn suspension_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
-    let suspended = &view.tokens.suspended;
-    let count = (view.format() >= Format::SUSPENSIONS).then_some(suspended.len() as u64);
-    count.into_iter().chain(suspended.iter().map(|id| id.get()))
+/// The tombstones, then the suspended tokens: of each list that the format has, its length and its
+/// ids.
+fn token_id_lists(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let lists = [
+        (Format::DECLARATIONS, &view.tokens.tombstones),
+        (Format::SUSPENSIONS, &view.tokens.suspended),
+    ];
+    lists.into_iter().flat_map(|(since, ids)| {
+        let count = (view.format() >= since).then_some(ids.len() as u64);
+        count.into_iter().chain(ids.iter().map(|id| id.get()))
+    })
 }
 
 /// The number of the restores and the indexes that each has skipped, if the format has them.
@@ -238,8 +234,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         (view.writes.len() as u64, WRITE_FIXED_BYTES),
         (view.leases_len() as u64, LEASE_BYTES),
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
-        (tombstone_list(view).count() as u64, 8),
-        (suspension_list(view).count() as u64, 8),
+        (token_id_lists(view).count() as u64, 8),
         (lost_list(view).count() as u64, 8),
         (key_history_list(view).count() as u64, 8),
         (view.values.erasures.len() as u64, ERASURE_FIXED_BYTES),
