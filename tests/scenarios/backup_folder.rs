@@ -38,6 +38,17 @@ fn wait_for_refusal(node: &Node) -> String {
     })
 }
 
+fn save_across_restarts_of_the_leader(cluster: &mut Cluster) {
+    for _ in 0..2 {
+        save(cluster);
+        let leader = cluster.leader();
+        assert_eq!(cluster.nodes[leader].stop(), 0);
+        cluster.nodes[leader].start();
+        cluster.wait_until_ready();
+    }
+    save(cluster);
+}
+
 #[test]
 fn nothing_is_saved_until_the_folder_is_back_or_a_new_one_is_begun() {
     let mut cluster = start(1);
@@ -84,6 +95,23 @@ fn a_copy_a_folder_without_marks_and_another_value_need_no_command() {
     }
 }
 
+#[test]
+fn a_last_leader_leaves_a_full_backup_when_it_stops() {
+    let mut cluster = Cluster::start(1, &["--backup-dir", "prod", "--backup-interval", "1h"]);
+    wait_until_saved(&cluster, 1);
+    write(&cluster);
+    let node = &mut cluster.nodes[0];
+    // The folder looks as if the stop had interrupted that backup.
+    node.shell("rm prod/*.bitacora", 0);
+    assert_eq!(node.stop(), 0);
+
+    node.wipe();
+    node.set_flag("--restore-from", "prod");
+    node.start();
+    cluster.wait_until_ready();
+    cluster.nodes[0].send(&get("/v1/kv/k")).expect_status(200);
+}
+
 /// Runs the node in a directory of its own, where the same value of `backup_dir` is another folder.
 fn start_on_own_host(node: &mut Node) {
     let script = format!("mkdir -p host-{0} && cd host-{0} && exec \"$@\"", node.name);
@@ -103,14 +131,7 @@ fn a_new_member_without_the_share_does_not_take_its_mount_point() {
 fn a_shared_folder_that_has_lost_its_marks_is_adopted_for_all_nodes() {
     let mut cluster = start(3);
     cluster.nodes[0].shell("rm mnt/prod/*.mark", 0);
-    for _ in 0..2 {
-        save(&cluster);
-        let leader = cluster.leader();
-        assert_eq!(cluster.nodes[leader].stop(), 0);
-        cluster.nodes[leader].start();
-        cluster.wait_until_ready();
-    }
-    save(&cluster);
+    save_across_restarts_of_the_leader(&mut cluster);
 }
 
 #[test]
@@ -119,14 +140,7 @@ fn each_node_may_have_a_directory_of_its_own() {
     let mut cluster = Cluster::unstarted(3, &with_slow_elections(3, &flags));
     cluster.nodes.iter_mut().for_each(start_on_own_host);
     cluster.wait_until_ready();
-    for _ in 0..2 {
-        save(&cluster);
-        let leader = cluster.leader();
-        assert_eq!(cluster.nodes[leader].stop(), 0);
-        cluster.nodes[leader].start();
-        cluster.wait_until_ready();
-    }
-    save(&cluster);
+    save_across_restarts_of_the_leader(&mut cluster);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bitacora_config::{Config, Location};
+use bitacora_consensus::archive::StateCopy;
 use bitacora_consensus::raft::Raft;
 use bitacora_consensus::{Consensus, Role};
 use bitacora_os::{Os, lock};
@@ -24,9 +25,9 @@ use bitacora_types::{ClusterId, Index, TimelineId};
 use tokio::time::timeout;
 
 use self::known_folder::KnownFolder;
-use self::task::Task;
+use self::task::{Task, write_full};
 use self::writer::{UploadEnd, Writer};
-use crate::{Access, Error};
+use crate::{Access, Backup, Content, Error};
 
 const DAY_MS: u64 = 86_400_000;
 /// What to do if a backup that was just taken is not valid.
@@ -189,8 +190,9 @@ impl Schedule {
         }
     }
 
-    /// Uploads the applied entries that the folder lacks. A node that has led calls this when it
-    /// stops, because the other nodes may be stopping too. A failure is only logged.
+    /// Uploads the applied entries that the folder lacks, and a full backup if a restore needs one.
+    /// A node that has led calls this when it stops, because the other nodes may be stopping too. A
+    /// failure is only logged.
     pub async fn save_last_entries(&self) {
         let Some(timeline) = self.raft().own_timeline() else {
             return;
@@ -199,7 +201,8 @@ impl Schedule {
         let tasks = Tasks::new();
         let stop = tasks.stop_token();
         let schedule = self.clone();
-        let upload = tasks.spawn_blocking("backup-last", move || schedule.finish(timeline, &stop));
+        let save = move || schedule.leave_restorable(timeline, &stop);
+        let upload = tasks.spawn_blocking("backup-last", save);
         match timeout(LAST_UPLOAD_TIMEOUT, upload).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => self.log_unsaved(&error),
@@ -215,14 +218,47 @@ impl Schedule {
         let Some(end) = UploadEnd::new(raft, &raft.view(), timeline) else {
             return Ok(());
         };
+        self.with_writer(timeline, stop, |writer| self.upload_last(writer, end, stop))
+    }
+
+    /// Like [`Self::finish`], and writes a full backup if a restore needs one and no later leader
+    /// is known. The stop may have interrupted the first one. Blocks.
+    fn leave_restorable(&self, timeline: TimelineId, stop: &StopToken) -> Result<(), Error> {
+        let Some(copy) = StateCopy::of_running(self.raft()) else {
+            return Ok(());
+        };
+        let Some(end) = UploadEnd::new(self.raft(), &copy.view, timeline) else {
+            return Ok(());
+        };
         self.with_writer(timeline, stop, |writer| {
-            writer.folder = self.open_folder(stop)?;
-            if writer.progress.catalog.is_none() {
-                writer.survey()?;
+            self.upload_last(writer, end, stop)?;
+            if end.has_successor() || end.is_suspect() {
+                return Ok(());
             }
-            let appended = writer.append(end);
-            appended.and(writer.close())
+            writer.survey()?;
+            if writer.progress.restores(end) {
+                return Ok(());
+            }
+            let backup = Backup::new(copy, Content::KeysAndHistory, self.now_unix_ms())
+                .map_err(|error| Error::io("encode", "a backup", error))?;
+            let name = writer.begin_generation(end)?;
+            writer.close()?;
+            write_full(&writer.folder, &name, backup).map(drop)
         })
+    }
+
+    fn upload_last(
+        &self,
+        writer: &mut Writer,
+        end: UploadEnd,
+        stop: &StopToken,
+    ) -> Result<(), Error> {
+        writer.folder = self.open_folder(stop)?;
+        if writer.progress.catalog.is_none() {
+            writer.survey()?;
+        }
+        let appended = writer.append(end);
+        appended.and(writer.close())
     }
 
     /// Calls `step` with the writer of a timeline of this node. Blocks.

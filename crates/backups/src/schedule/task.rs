@@ -126,7 +126,7 @@ impl Tenure {
 }
 
 /// A full backup that was verified.
-struct FullResult {
+pub(super) struct FullResult {
     file: String,
     has_damaged_history: bool,
 }
@@ -751,7 +751,11 @@ fn describe_conflict(catalog: &Catalog, heads: &[TimelineId], own: TimelineId) -
 }
 
 /// Uploads and verifies the full backup of a run.
-fn write_full(folder: &Folder, name: &RunName, backup: Backup) -> Result<FullResult, Error> {
+pub(super) fn write_full(
+    folder: &Folder,
+    name: &RunName,
+    backup: Backup,
+) -> Result<FullResult, Error> {
     let file = name.full();
     let uploaded = folder.upload(&file, backup.chunks())?;
     drop(backup);

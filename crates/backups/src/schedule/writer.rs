@@ -64,6 +64,11 @@ impl UploadEnd {
     pub(super) const fn is_suspect(&self) -> bool {
         self.hash.is_none()
     }
+
+    /// Whether this node has applied an entry of a later leader.
+    pub(super) fn has_successor(&self) -> bool {
+        self.last < self.applied.index
+    }
 }
 
 /// Why a new generation is due.
@@ -124,6 +129,13 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// Whether a restore would reach the entry `end`.
+    pub(super) fn restores(&self, end: UploadEnd) -> bool {
+        self.base
+            .as_ref()
+            .is_some_and(|base| base.reach >= end.last)
+    }
+
     /// Why a new generation is due, if it is. `basis` is that of the current state.
     pub(super) fn reason_for_generation(
         &self,
