@@ -148,6 +148,7 @@ def test_debian_package_runs_a_node_under_systemd(debian):
               peers = "a=http://127.0.0.1:5000"
               backup_dir = "/var/backups/bitacora"' >>/etc/bitacora/bitacora.toml
         export BITACORA_CLUSTER_SECRET_FILE=/etc/bitacora/cluster.secret
+        export BITACORA_URL=127.0.0.1:5000
         # The wheel installs another binary in /usr/local/bin.
         PATH=/usr/bin:/usr/sbin
         systemctl enable --now bitacora

@@ -9,6 +9,8 @@ use support::cluster::Cluster;
 use support::http::{get, post, put};
 use support::{WAIT_TIMEOUT, eventually};
 
+const EXIT_USAGE: i32 = 64;
+
 #[test]
 fn data_that_has_required_tokens_is_opened_only_on_purpose() {
     let cluster = Cluster::unstarted(1, &[]);
@@ -22,7 +24,7 @@ fn data_that_has_required_tokens_is_opened_only_on_purpose() {
     node.shell("bitacora secret new --file secret", 0);
     run("--cluster-secret-file secret");
     run("--cluster-secret-file secret --insecure clients");
-    let (error, _) = node.shell(&format!("{serve} 2>&1"), 64);
+    let (error, _) = node.shell(&format!("{serve} 2>&1"), EXIT_USAGE);
     assert!(error.contains("--insecure all"), "{error}");
     run("--insecure all");
     run("");
@@ -56,7 +58,7 @@ fn a_token_goes_only_to_an_address_that_a_variable_names() {
     let node = &cluster.nodes[0];
     for command in ["list", "probe ready"] {
         let script = format!("unset BITACORA_URL; XDG_CONFIG_HOME=$PWD bitacora {command}");
-        let (_, error) = node.shell(&format!("{script} --curl || true"), 0);
+        let (_, error) = node.shell(&format!("{script} --curl"), EXIT_USAGE);
         assert!(error.contains("there is a token, but no URL"), "{error}");
         let listen = format!("export BITACORA_LISTEN=0.0.0.0:{}", node.port);
         node.shell(&format!("{listen}; {script}"), 0);

@@ -92,7 +92,8 @@ fn the_old_nodes_do_not_stop_a_restored_founder() {
     let mut cluster = cluster_without_its_founder();
     cluster.nodes[1].shell("bitacora backup state.bitacora --timeout 30s", 0);
     let founder = &mut cluster.nodes[0];
-    let (dir, url) = (path(&founder.data_dir), founder.url());
+    let dir = path(&founder.data_dir);
+    let url = founder.url();
     founder.shell(
         &format!("bitacora restore state.bitacora --data-dir '{dir}' --advertise {url}"),
         0,
@@ -104,10 +105,10 @@ fn the_old_nodes_do_not_stop_a_restored_founder() {
     });
     eventually("doctor sees the other cluster", WAIT_TIMEOUT, || {
         let doctor = cluster.nodes[leader].send(&get("/v1/cluster/doctor"));
-        (cluster.nodes[0].is_ready() && doctor.text().contains("cluster")).then_some(())
+        (cluster.nodes[0].is_ready() && doctor.text().contains("wrong_node")).then_some(())
     });
     // This polls all members before it responds.
-    cluster.nodes[leader].shell("bitacora cluster ok-to-stop node1 || true", 0);
+    cluster.nodes[leader].shell("bitacora cluster ok-to-stop node1 --timeout 60s", 0);
     cluster.nodes[0]
         .send(&put("/v1/kv/new", "v"))
         .expect_status(200);

@@ -42,14 +42,7 @@ impl Simulation {
             response.status == 200,
             &format!("the revocation has failed: {response:?}"),
         )?;
-        for _ in 0..self.random.random_range(0..12) {
-            self.expect_write(&[0], SETUP_TIMEOUT).await?;
-        }
-        for at in NODES {
-            let tear = self.random_tear();
-            self.kill_node(at, tear).await;
-        }
-        self.bootstrap().await;
+        self.write_and_crash_all().await?;
         // The leader compares its file with the state twice a second.
         self.wait_until(Duration::from_secs(2), |_| false).await;
         let next = self.declare(8);
@@ -59,6 +52,19 @@ impl Simulation {
             "a revoked token is valid again",
         )?;
         self.suspend_and_resume(&next).await
+    }
+
+    /// Makes a few writes, crashes all nodes, and starts them again.
+    async fn write_and_crash_all(&mut self) -> Checked {
+        for _ in 0..self.random.random_range(0..12) {
+            self.expect_write(&[0], SETUP_TIMEOUT).await?;
+        }
+        for at in NODES {
+            let tear = self.random_tear();
+            self.kill_node(at, tear).await;
+        }
+        self.bootstrap().await;
+        Ok(())
     }
 
     async fn suspend_and_resume(&mut self, token: &TokenText) -> Checked {
@@ -72,14 +78,7 @@ impl Simulation {
                 &format!("a token that files lack gets {found}"),
             )?;
         }
-        for _ in 0..self.random.random_range(0..12) {
-            self.expect_write(&[0], SETUP_TIMEOUT).await?;
-        }
-        for at in NODES {
-            let tear = self.random_tear();
-            self.kill_node(at, tear).await;
-        }
-        self.bootstrap().await;
+        self.write_and_crash_all().await?;
         self.wait_until(Duration::from_secs(5), |_| false).await;
         let found = self.write_with(token).await;
         ensure(
