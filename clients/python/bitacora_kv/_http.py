@@ -45,7 +45,7 @@ def prepare(
 
 
 def _own_node() -> str:
-    """The node that `BITACORA_LISTEN` names. Any user may listen on a guessed port."""
+    """Return the node that `BITACORA_LISTEN` names. Any user may listen on a guessed port."""
     host, _, port = os.environ.get("BITACORA_LISTEN", "").rpartition(":")
     if not host:
         raise ValueError(
