@@ -1,4 +1,4 @@
-# The image of one node. Build: docker build -t bitacora:dev .   More: docs/reference/containers.md
+# The image of one node. Build: docker build -t bitacora:dev .   More: docs/deploy.md
 
 # The manifests, with an empty crate in place of each source directory.
 FROM rust:1.95-slim-trixie AS manifests

@@ -1,5 +1,5 @@
 # Three nodes and their monitoring: `docker compose up`.
-# docs/reference/containers.md lists the services, and docs/start.md things to try. All ports are
+# docs/deploy.md lists the services, and docs/start.md things to try. All ports are
 # published on 127.0.0.1 only, because no service requires a password. To change a port or the
 # sampling rate, set its variable in the file .env.
 # If BITACORA_IMAGE names a published image, Compose pulls it and builds nothing.
@@ -20,7 +20,7 @@ x-node: &node
   tmpfs: [ "/tmp:size=64m" ]
   cap_drop: [ ALL ]
   security_opt: [ "no-new-privileges:true" ]
-  # A node sizes itself by this limit (docs/reference/limits.md).
+  # A node sizes itself by this limit (docs/guarantees.md).
   mem_limit: 512m
   pids_limit: 1024
   logging: &logging
@@ -52,7 +52,7 @@ x-node-environment: &node-environment
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   # If all nodes have lost their volumes, the cluster returns from its backups.
   BITACORA_RESTORE_FROM: /var/backups/bitacora
-  # Three histories and all backups share one disk. docs/reference/containers.md has their sum.
+  # Three histories and all backups share one disk. docs/deploy.md has their sum.
   BITACORA_HISTORY_MAX_BYTES: "${BITACORA_HISTORY_MAX_BYTES:-256MiB}"
   BITACORA_BACKUPS_KEPT: "${BITACORA_BACKUPS_KEPT:-2}"
   # Prints each write and its acks; under load, one summary per second.

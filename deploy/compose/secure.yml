@@ -1,5 +1,5 @@
 # On top of docker-compose.yml: clients need TLS and a token. First create the two files below: see
-# docs/reference/containers.md#tls-and-tokens-for-clients.
+# docs/deploy.md#tls-and-tokens-for-clients.
 
 x-secure: &secure
   environment: { BITACORA_INSECURE: "" }

@@ -28,7 +28,7 @@ def test_the_reference_states_the_sum_of_the_histories_and_the_backups():
     full_gib = 2 * history_gib
     backups_gib = generations * (full_gib + max(full_gib, SEGMENTS_MIN_GIB))
     copies = 2 * (len(NODES) + generations)
-    reference = (ROOT / "docs/reference/containers.md").read_text()
+    reference = (ROOT / "docs/deploy.md").read_text()
     assert f"| `{history}` | {nodes_gib:g} GiB |" in reference
     assert f"| `{kept}` | {backups_gib:g} GiB |" in reference
     assert f"**{nodes_gib + backups_gib:g} GiB, plus {copies} times" in reference

@@ -44,4 +44,4 @@ def test_the_traces_fit_into_the_memory_of_jaeger():
 
 
 def test_the_reference_states_the_number_of_traces():
-    assert f"keeps the last {TRACES_MAX:,}." in (ROOT / "docs/reference/containers.md").read_text()
+    assert f"keeps the last {TRACES_MAX:,}." in (ROOT / "docs/deploy.md").read_text()

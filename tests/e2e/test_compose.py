@@ -48,7 +48,7 @@ PORT = int(os.environ.get("BITACORA_COMPOSE_PORT", "5480"))
 IMAGE = os.environ.get("BITACORA_IMAGE", "bitacora:dev")
 
 START_PAGE = "docs/start.md"
-CONTAINERS_PAGE = "docs/reference/containers.md"
+DEPLOY_PAGE = "docs/deploy.md"
 
 NODES = {f"node{n}": f"http://127.0.0.1:{PORT + n - 1}" for n in (1, 2, 3)}
 PROMETHEUS, ALERTMANAGER, GRAFANA, JAEGER = (f"http://127.0.0.1:{PORT + n}" for n in (3, 4, 5, 6))
@@ -287,7 +287,7 @@ def test_the_documented_lines_of_dot_env_apply_to_later_commands(tools_env, tmp_
     script = [
         f"cd {tmp_path}",
         command_block(START_PAGE, "BITACORA_NODE1_PORT"),
-        command_block(CONTAINERS_PAGE, "COMPOSE_FILE"),
+        command_block(DEPLOY_PAGE, "COMPOSE_FILE"),
         "docker compose config --format=json",
     ]
     services = json.loads(stack.run("bash", "-ec", "\n".join(script)))["services"]
@@ -530,8 +530,8 @@ def test_the_readmes_function_works_while_the_leader_is_stopped(stack):
 
 def test_the_stack_returns_from_its_backups(stack):
     assert put("node1", "colour", "white")[0] == 200
-    run_readme(stack, "docker volume rm", page=CONTAINERS_PAGE)
-    printed = run_readme(stack, "--kind restore", page=CONTAINERS_PAGE)
+    run_readme(stack, "docker volume rm", page=DEPLOY_PAGE)
+    printed = run_readme(stack, "--kind restore", page=DEPLOY_PAGE)
     assert printed.startswith("white\n") and "restore of a backup" in printed, printed
     assert "ERROR" not in stack.compose("logs", *NODES)
     assert "price = 300 (was 3)" in stack.compose("run", "--rm", "cli", "log", "price")
@@ -997,14 +997,14 @@ def test_an_image_from_a_registry_is_pulled_and_nothing_is_built(stack, tmp_path
 # The last test: it leaves the stack with TLS.
 @pytest.mark.usefixtures("written_key")
 def test_secure_stack_requires_tls_and_tokens(stack, tmp_path):
-    """Follows docs/reference/containers.md: creates two files, and adds deploy/compose/secure.yml."""
+    """Follows docs/deploy.md: creates two files, and adds deploy/compose/secure.yml."""
     ca = stack.output("node1", "secret", "ca")
     token = stack.output("node1", "token", "create", "prometheus", "--metrics")
     for variable, text in (("BITACORA_CA_FILE", ca), ("PROMETHEUS_TOKEN_FILE", token)):
         stack.environment[variable] = f"{tmp_path}/{variable}"
         pathlib.Path(stack.environment[variable]).write_text(f"{text}\n")
     stack.environment["COMPOSE_FILE"] = "docker-compose.yml:deploy/compose/secure.yml"
-    run_readme(stack, "stop && docker compose up -d", page=CONTAINERS_PAGE)
+    run_readme(stack, "stop && docker compose up -d", page=DEPLOY_PAGE)
     logging.info("up --wait with deploy/compose/secure.yml: everything is healthy again")
     retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
 

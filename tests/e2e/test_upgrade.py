@@ -1,4 +1,4 @@
-"""Upgrades from each release whose files must stay readable, with the commands of docs/guides/upgrade.md.
+"""Upgrades from each release whose files must stay readable, with the commands of docs/deploy.md.
 
 Needs root, Docker and the history of the repository. The old releases are debug builds, which
 compile in a third of the time. They stay in target/releases.
@@ -23,7 +23,6 @@ COMMITS = {
     "0.3.0": "f7930ce162b5b36bcd127327f2ffb95475309d74",
     "0.4.0": "8e1c3f67e059283dbbbb2050f0cb494352d089bb",
 }
-GUIDE = "docs/guides/upgrade.md"
 
 
 @dataclass
@@ -117,10 +116,10 @@ def test_compose(release, stack, tmp_path):
     wait_for_versions(old, release.version)
     old.output("node1", "put", "price", "3")
     old.output("node1", "put", "price", "300")
-    backup = compose.command_block(GUIDE, "docker compose exec")
+    backup = compose.command_block(compose.DEPLOY_PAGE, "- >before-upgrade.bitacora")
     old.run("bash", "-ec", f"cd {tmp_path}; {backup}")
 
-    upgrade = compose.command_block(GUIDE, "docker compose stop")
+    upgrade = compose.command_block(compose.DEPLOY_PAGE, "docker compose build &&")
     stack.run("bash", "-ec", upgrade, timeout_s=compose.BUILD_TIMEOUT_S)
     wait_for_versions(stack, current_version())
     compose.retry(compose.ELECTION_TIMEOUT_S, lambda: compose.check_nodes(stack))
@@ -128,8 +127,8 @@ def test_compose(release, stack, tmp_path):
     stack.run(BINARY, "backup", "verify", str(tmp_path / "before-upgrade.bitacora"))
 
     # The backups continue in the folder of the old release, and have its history.
-    compose.run_readme(stack, "docker volume rm", page=compose.CONTAINERS_PAGE)
-    compose.run_readme(stack, "--kind restore", page=compose.CONTAINERS_PAGE)
+    compose.run_readme(stack, "docker volume rm", page=compose.DEPLOY_PAGE)
+    compose.run_readme(stack, "--kind restore", page=compose.DEPLOY_PAGE)
     log = stack.output("node1", "log", "price")
     assert "price = 300 (was 3)" in log and "price = 3 (was 300)" in log, log
 
@@ -152,7 +151,7 @@ def test_chart(release, cluster):
     check_out_chart(cluster, ROOT)
     installation.values["image"] = kubernetes.IMAGE
     with installation.under_writes(fault_tolerance=True):
-        installation.sh(compose.command_block(GUIDE, "k delete statefulset"))
+        installation.sh(compose.command_block(compose.DEPLOY_PAGE, "k delete statefulset"))
         installation.wait_for_voters(3)
     installation.wait("b doctor")
     assert_versions(installation.sh("b status -o json"), current_version())

@@ -68,7 +68,7 @@ restore:
   to: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
-# limit: the index of keys may take a quarter of it (docs/reference/limits.md).
+# limit: the index of keys may take a quarter of it (docs/guarantees.md).
 resources:
   requests:
     cpu: 250m

@@ -69,7 +69,7 @@ const RESPONSE_HEADERS: &[ResponseHeader] = &[
     ResponseHeader::new(
         "Bitacora-Staleness-Ms",
         "Unsigned",
-        "The age of the state, without network delay.",
+        "An upper bound on the age of the state.",
     ),
     ResponseHeader::new(
         "Bitacora-History-Id",
