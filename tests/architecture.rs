@@ -29,6 +29,7 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "lease_handover",
     "disk_space",
     "health",
+    "poll",
     "leadership",
     "members",
     "archive",
@@ -49,6 +50,7 @@ const STATE_LAYERS: &[&str] = &[
     "command",
     "owner",
     "changes",
+    "write_clock",
     "dedup",
     "leases",
     "tokens",
@@ -90,7 +92,10 @@ const RESTRICTED: &[(&str, &[&str])] = &[
             "clients/rust/src/credentials.rs",
         ],
     ),
-    ("SystemTime::now", &["crates/os/src/clock.rs"]),
+    (
+        "SystemTime::now",
+        &["crates/os/src/clock.rs", "clients/rust/src/client.rs"],
+    ),
     ("std::time::Instant", &[]),
     // `os/process.rs`: the injected fault that pauses the process.
     (

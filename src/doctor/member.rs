@@ -244,6 +244,12 @@ fn problem_finding(input: &DiagnosisInput<'_>, report: &Report, problem: HealthP
             describe(&None),
             "wait: the node asks the other members. If this lasts, start those that are missing",
         ),
+        HealthProblem::DiskStalled => Warning.finding(
+            "disk_stalled",
+            describe(&None),
+            "check the volume of the node, and look for disk_probe_failed in its log. The node \
+             counts again as soon as its disk works",
+        ),
         HealthProblem::Stopping => Warning.finding(
             "stopping",
             describe(&None),

@@ -157,6 +157,7 @@ impl VoterCounts {
 
 /// Findings about all members together.
 const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
+    unlinked_followers,
     even_voters,
     version_skew,
     options::body_limit_mismatch,
@@ -249,7 +250,10 @@ fn availability(
         return no_leader(cluster, members, counts);
     };
     if let Some(problem) = leader_problem(cluster, leader, members) {
-        let what = format!("no reads or writes: the leader {leader} {problem}");
+        let what = match problem {
+            HealthProblem::DiskStalled => format!("no writes: the leader {leader} {problem}"),
+            _ => format!("no reads or writes: the leader {leader} {problem}"),
+        };
         let next = "follow the finding for that node; a fitter voter takes over automatically";
         return Severity::Critical.finding("not_writable", what, next);
     }
@@ -404,6 +408,12 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
     let healthy = health.healthy_voters;
     let quorum = health.quorum;
     match health.failure_tolerance() {
+        0 if healthy > quorum => Severity::Warning.finding(
+            "no_fault_tolerance",
+            "the cluster cannot tolerate the failure of its leader: no majority of the other \
+             voters reaches each other",
+            "do not restart the leader; first repair the links between the followers",
+        ),
         0 if healthy == all && !health.learners.is_empty() => Severity::Warning.finding(
             "no_fault_tolerance",
             format!(
@@ -441,6 +451,18 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
             "nothing to do",
         ),
     }
+}
+
+fn unlinked_followers(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let pairs = ClusterHealth::from_members(input.statuses.as_ref()?).unlinked_pairs;
+    (!pairs.is_empty()).then(|| {
+        Severity::Warning.finding(
+            "followers_unlinked",
+            format!("calls fail between {}", pairs.join(", between ")),
+            "the next leader needs these links, in both directions. Check the firewall, DNS and \
+             any proxy: docs/runbooks/README.md#links",
+        )
+    })
 }
 
 fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
@@ -519,6 +541,7 @@ mod tests {
             since_last_contact: Some(Duration::ZERO),
             health: NodeHealth::default(),
             health_age: Some(Duration::ZERO),
+            links: std::collections::BTreeMap::new(),
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,

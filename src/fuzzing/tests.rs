@@ -144,7 +144,7 @@ fn write_message_seeds() {
         ),
         r#"{"type":"admit","cluster_id":"07","raft_id":7,"node":"n","url":"http://a:1"}"#,
         r#"{"type":"check_membership","cluster_id":"07","raft_id":7,"joined_at":3}"#,
-        r#"{"type":"disk_space","cluster_id":"07"}"#,
+        r#"{"type":"poll","cluster_id":"07","has_majority":true,"peers":[2]}"#,
     ];
     for (number, request) in requests.iter().enumerate() {
         write_seed(

@@ -346,7 +346,7 @@ impl Store {
 
     fn report_declared_tokens(&self) {
         let tokens = self.credentials().declared_tokens();
-        self.inner.consensus.disks.set_declared_tokens(tokens);
+        self.inner.consensus.poller.set_declared_tokens(tokens);
     }
 
     /// Reads the files again, and stores the result. If that fails, the previous credentials stay,

@@ -396,7 +396,7 @@ impl Store {
     /// [`StoreError::AmbiguousAge`] if this node's clock or the leader's is wrong, and
     /// [`StoreError::ReadTimeout`] if the clocks have not been compared by the deadline.
     pub async fn unix_ms_ago(&self, age: Duration, deadline: Instant) -> Result<u64, StoreError> {
-        let skew = timeout_at(deadline, self.inner.consensus.disks.clock_skew()).await;
+        let skew = timeout_at(deadline, self.inner.consensus.poller.clock_skew()).await;
         match skew {
             Ok(None) => Ok(self.wall_unix_ms().saturating_sub(whole_ms(age))),
             Ok(Some(skew)) => Err(StoreError::AmbiguousAge(skew)),

@@ -62,7 +62,7 @@ impl Store {
     pub(super) fn voter_files(&self) -> VoterFiles {
         let status = self.status();
         VoterFiles {
-            files: self.inner.consensus.disks.voter_declarations(&status),
+            files: self.inner.consensus.poller.voter_declarations(&status),
             voters: status.voter_count(),
             quorum: status.quorum,
         }

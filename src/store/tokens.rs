@@ -220,7 +220,7 @@ impl Store {
             return self.wall_unix_ms();
         }
         // A clock that is not known counts as 0.
-        let mut clocks = self.inner.consensus.disks.voter_clocks(&status);
+        let mut clocks = self.inner.consensus.poller.voter_clocks(&status);
         clocks.sort_unstable_by(|one, other| other.cmp(one));
         clocks
             .get(status.quorum.saturating_sub(1))

@@ -697,8 +697,10 @@ fn the_leader_may_not_stop_while_a_firewall_drops_new_connections_between_its_fo
 
     network.drop_new_connections(followers[0], followers[1]);
     network.drop_new_connections(followers[1], followers[0]);
-    let verdict = leader.send(&check).expect_status(200);
-    assert_eq!(verdict.field("ok"), false, "{verdict}");
+    let verdict = eventually("the followers have tested their link", WAIT_TIMEOUT, || {
+        let verdict = leader.send(&check).expect_status(200);
+        (verdict.field("ok") == false).then_some(verdict)
+    });
     assert!(verdict.to_string().contains("each other"), "{verdict}");
 }
 

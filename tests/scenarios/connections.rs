@@ -209,30 +209,24 @@ fn a_request_that_calls_all_members_is_charged_for_those_connections() {
     const MAX: usize = 66;
     // Their own connections fit, but not with two more for each.
     const CLIENTS: usize = 30;
-    let requests = [
-        get("/v1/cluster/doctor"),
-        get("/v1/cluster/ok-to-stop?timeout=4s"),
-        support::http::delete("/v1/cluster/members/node1?dry_run=true&timeout=4s"),
-    ];
-    for request in requests {
-        let mut cluster = Cluster::start_with_sockets(3, MAX);
-        let port = cluster.nodes[cluster.leader()].port;
-        // The requests wait for this node. It is not the one to be removed.
-        let follower = cluster.followers()[1];
-        cluster.nodes[follower].pause();
+    let request = get("/v1/cluster/doctor");
+    let mut cluster = Cluster::start_with_sockets(3, MAX);
+    let port = cluster.nodes[cluster.leader()].port;
+    // The requests wait for this node.
+    let follower = cluster.followers()[1];
+    cluster.nodes[follower].pause();
 
-        let clients = [(); CLIENTS].map(|()| Connection::open(port).unwrap());
-        let sent = clients.map(|mut client| client.send(&request.encode()).map(|()| client));
-        // To make room, the node may close a connection whose request it has not read yet.
-        let responses = sent
-            .into_iter()
-            .filter_map(|client| client.ok()?.read_response("GET").ok());
-        let (served, refused): (Vec<_>, Vec<_>) =
-            responses.partition(|response| response.status == 200);
-        assert!((1..CLIENTS).contains(&served.len()), "{}", served.len());
-        for response in refused {
-            assert_eq!(response.expect_status(503).code(), "overloaded");
-        }
+    let clients = [(); CLIENTS].map(|()| Connection::open(port).unwrap());
+    let sent = clients.map(|mut client| client.send(&request.encode()).map(|()| client));
+    // To make room, the node may close a connection whose request it has not read yet.
+    let responses = sent
+        .into_iter()
+        .filter_map(|client| client.ok()?.read_response("GET").ok());
+    let (served, refused): (Vec<_>, Vec<_>) =
+        responses.partition(|response| response.status == 200);
+    assert!((1..CLIENTS).contains(&served.len()), "{}", served.len());
+    for response in refused {
+        assert_eq!(response.expect_status(503).code(), "overloaded");
     }
 }
 

@@ -773,24 +773,6 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_exits_during_the_check(
 }
 
 #[test]
-fn the_check_before_a_stop_does_not_count_on_a_node_that_hangs_after_its_response() {
-    let mut cluster = Cluster::start(5, &[]);
-    let leader = cluster.leader();
-    let followers = cluster.followers();
-    // The check needs one of these nodes.
-    cluster.nodes[followers[0]].pause();
-    cluster.nodes[followers[1]].pause();
-    let mut check = begin_check(&cluster.nodes[leader], &cluster.nodes[followers[2]]);
-    // This write needs both other followers.
-    let write = put("/v1/kv/k?timeout=30s", "v");
-    cluster.nodes[leader].send(&write).expect_status(200);
-    cluster.nodes[followers[3]].pause();
-    cluster.nodes[followers[0]].resume();
-    let verdict = check.read_response("GET").unwrap().expect_status(200);
-    assert_eq!(verdict.field("ok"), false, "{verdict}");
-}
-
-#[test]
 fn a_node_that_hangs_does_not_use_up_the_timeout_of_the_check_before_a_stop() {
     let flags = [
         "--enable-faults",
@@ -801,7 +783,7 @@ fn a_node_that_hangs_does_not_use_up_the_timeout_of_the_check_before_a_stop() {
     let mut cluster = Cluster::start(3, &flags);
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    // The final poll takes time.
+    // A round of the poll takes time.
     let fault = r#"{"kind":"slow-peer","for":"5m","delay":"20ms"}"#;
     cluster.nodes[leader]
         .send(&post("/v1/faults", fault))
@@ -812,55 +794,6 @@ fn a_node_that_hangs_does_not_use_up_the_timeout_of_the_check_before_a_stop() {
     let check = get(format!("/v1/cluster/ok-to-stop?node={name}&timeout=5s"));
     let verdict = cluster.nodes[leader].send(&check).expect_status(200);
     assert_eq!(verdict.field("ok"), true, "{verdict}");
-}
-
-#[test]
-fn the_leader_may_not_stop_while_its_followers_cannot_reach_each_other() {
-    let cluster = Cluster::start(3, &["--enable-faults"]);
-    let leader = &cluster.nodes[cluster.leader()];
-    let followers = cluster.followers();
-    let one = &cluster.nodes[followers[0]];
-    let other = &cluster.nodes[followers[1]];
-    leader.shell(&ok_to_stop(leader), 0);
-
-    let cut = json!({ "kind": "disconnect", "for": "10m", "peer": other.name });
-    one.send(&post("/v1/faults", cut.to_string()))
-        .expect_status(200);
-    let pair = format!("between {} and {}", one.name, other.name);
-    for check in [
-        &ok_to_stop(leader),
-        "bitacora cluster ok-to-stop --timeout 60s",
-    ] {
-        let (stdout, _) = leader.shell(check, 1);
-        assert!(stdout.contains(&pair), "{stdout}");
-    }
-    leader.shell(&ok_to_stop(one), 0);
-}
-
-#[test]
-fn one_check_at_a_time_tests_the_links_between_the_followers() {
-    let flags = [
-        "--enable-faults",
-        "--election-timeout-min=3s",
-        "--election-timeout-max=20s",
-    ];
-    let cluster = Cluster::start(3, &flags);
-    let leader = &cluster.nodes[cluster.leader()];
-    let followers = cluster.followers();
-    let peer = &cluster.nodes[followers[1]].name;
-    let cut = json!({ "kind": "disconnect", "for": "10m", "peer": peer });
-    cluster.nodes[followers[0]]
-        .send(&post("/v1/faults", cut.to_string()))
-        .expect_status(200);
-    // This check tests the broken link for 30 s.
-    let _check = begin_check(leader, leader);
-    eventually("another check must wait", WAIT_TIMEOUT, || {
-        let verdict = leader.send(&get("/v1/cluster/ok-to-stop?timeout=2s"));
-        verdict
-            .to_string()
-            .contains("too many checks")
-            .then_some(())
-    });
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub async fn send(net: &Net, at: usize, method: &str, target: &str, body: String
 
 impl Simulation {
     /// A new cluster without faults, its leader and its followers.
-    async fn start_healthy_cluster(&self) -> (Self, usize, Vec<usize>) {
+    pub async fn start_healthy_cluster(&self) -> (Self, usize, Vec<usize>) {
         let mut plan = self.plan.without_faults();
         // The seed chooses the fault, and must not choose this with it.
         plan.is_legacy_mode = plan.seed.is_multiple_of(3);

@@ -55,6 +55,7 @@ mod restore;
 mod run;
 mod secret_rotation;
 mod secrets;
+mod self_reports;
 mod stream;
 mod tables;
 mod token_client;
@@ -79,7 +80,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 78] = [
+const REQUIRED_COUNTERS: [&str; 81] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -140,6 +141,9 @@ const REQUIRED_COUNTERS: [&str; 78] = [
     "lineage_restore_points",
     "copies",
     "founders",
+    "stale_ages_checked",
+    "tolerances_tried",
+    "tolerances_denied",
     "unmounted shares",
     "declared tokens",
     "secrets_changed",

@@ -206,6 +206,8 @@ pub async fn run(plan: Plan) -> Report {
     Box::pin(run.check_copies()).await;
     Box::pin(run.check_founder()).await;
     Box::pin(run.check_unmounted_share()).await;
+    Box::pin(run.check_stale_reads()).await;
+    Box::pin(run.check_tolerance()).await;
     if plan.has_secret {
         Box::pin(run.check_declared_tokens()).await;
     }

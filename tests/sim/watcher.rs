@@ -25,8 +25,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const FINAL_WATCHES_MAX: usize = 1_000;
 /// How many lines with changes a watcher remembers.
 const LINES_MAX: usize = 1_000;
-/// An age leaves out the time on the network. No message to a process is this much older than it.
-const TRANSIT_MAX_US: u64 = 2_000_000;
 
 /// All keys, each with its value and its numbers, as the API gives them.
 pub type Keys = BTreeMap<String, Value>;
@@ -120,7 +118,7 @@ impl Watcher {
             };
             net.count("bookmark_ages");
             // Twice the age, because the clock of a node may be slow.
-            let fresh_us = started_us.saturating_sub(2 * 1000 * age_ms + TRANSIT_MAX_US);
+            let fresh_us = started_us.saturating_sub(2 * 1000 * age_ms);
             if let Some((_, committed)) = self.committed_at_us.range(..fresh_us).next_back()
                 && index < *committed
             {

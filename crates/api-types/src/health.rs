@@ -20,6 +20,8 @@ pub enum HealthProblem {
     Rejoining,
     /// It has just started, and too few members have told it what it had acknowledged.
     DiskUnconfirmed,
+    /// Its disk has completed no test write for some seconds: it hangs, or returns errors.
+    DiskStalled,
     /// It finishes its last requests, and then exits or restarts.
     Stopping,
     /// Its state is corrupt, or differs from that of the majority.
@@ -55,6 +57,7 @@ impl HealthProblem {
             | Self::ApplyNeedsSpace
             | Self::LeaderUnreachable => true,
             Self::DiskUnconfirmed
+            | Self::DiskStalled
             | Self::DiskFull
             | Self::DiskLow
             | Self::MemoryHigh
@@ -65,9 +68,11 @@ impl HealthProblem {
     /// The best that a node with this problem can be as a leader.
     pub const fn fitness(self) -> Fitness {
         match self {
-            Self::DiskFailed | Self::EntriesLost | Self::Rejoining | Self::DiskUnconfirmed => {
-                Fitness::CannotVote
-            }
+            Self::DiskFailed
+            | Self::EntriesLost
+            | Self::Rejoining
+            | Self::DiskUnconfirmed
+            | Self::DiskStalled => Fitness::CannotVote,
             Self::Stopping => Fitness::Stopping,
             Self::StateDiverged => Fitness::Fenced,
             Self::ApplyNeedsRepair | Self::ApplyNeedsSpace => Fitness::CannotApply,
@@ -87,6 +92,7 @@ impl fmt::Display for HealthProblem {
             Self::EntriesLost => "has lost entries",
             Self::Rejoining => "is about to rejoin with an empty disk",
             Self::DiskUnconfirmed => "does not know yet whether its disk is intact",
+            Self::DiskStalled => "has a disk that completes no write",
             Self::Stopping => "is shutting down",
             Self::StateDiverged => "has a state that has diverged",
             Self::ApplyNeedsRepair => "cannot apply entries until a damaged value is repaired",
@@ -192,6 +198,7 @@ mod tests {
             (EntriesLost, ""),
             (Rejoining, ""),
             (DiskUnconfirmed, "serve"),
+            (DiskStalled, "serve"),
             (Stopping, "vote"),
             (StateDiverged, "vote"),
             (ApplyNeedsRepair, "vote"),

@@ -17,6 +17,7 @@ pub(crate) fn local_health(raft: &Raft, disks: &DiskSpaceMonitor) -> NodeHealth 
     let is_stopping = context.tasks.stop_token().is_requested();
     let others = [
         is_stopping.then_some(HealthProblem::Stopping),
+        disks.has_stalled().then_some(HealthProblem::DiskStalled),
         raft.blocked_apply().map(apply_problem),
         disks.local_space().level.problem(),
         cannot_call_leader.then_some(HealthProblem::LeaderUnreachable),

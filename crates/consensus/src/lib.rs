@@ -6,6 +6,7 @@
 //! | `transcript` | log lines about writes, responses, votes and lost peers |
 //! | `raft` | openraft over the log, the state and the network |
 //! | `disk_space` | what a leader may accept, given the space on all disks; frees space |
+//! | `poll` | the reports that a leader collects from all members |
 //! | `retention` | when a leader proposes to remove old history |
 //! | `leadership` | when a leader transfers leadership, and when a follower campaigns |
 //! | `members` | bootstrap; how nodes join, move, vote and leave |
@@ -45,6 +46,7 @@ pub mod leadership;
 mod lease_handover;
 pub mod members;
 mod monitor;
+pub mod poll;
 pub mod raft;
 mod repair;
 mod retention;
@@ -87,6 +89,7 @@ use self::integrity::DiskIntegrity;
 use self::leadership::Leadership;
 use self::members::Cluster;
 use self::members::addresses::AdvertisedAddresses;
+use self::poll::Poller;
 use self::raft::{CommittedProposal, Raft};
 use self::spans::ReplicationSpans;
 use self::transcript::{Event, Transcript};
@@ -106,6 +109,8 @@ pub struct Consensus {
     pub raft: Raft,
     /// The disk space of all voters.
     pub disks: DiskSpaceMonitor,
+    /// The reports of all members to their leader.
+    pub poller: Poller,
     /// Transfers of leadership.
     pub leadership: Leadership,
     /// This node's membership, and membership changes.
@@ -180,10 +185,11 @@ impl Consensus {
             let data_dir = config.node.data_dir;
             let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
             let disks = DiskSpaceMonitor::new(raft.clone(), data_dir.clone(), &config.log);
-            let leadership = Leadership::new(raft.clone(), disks.clone());
+            let poller = Poller::new(raft.clone(), disks.clone());
+            let leadership = Leadership::new(raft.clone(), disks.clone(), poller.clone());
             let cluster = Cluster::new(
                 raft.clone(),
-                disks.clone(),
+                poller.clone(),
                 leadership.clone(),
                 identity,
                 advertised,
@@ -191,6 +197,7 @@ impl Consensus {
             let consensus = Self {
                 raft,
                 disks,
+                poller,
                 leadership,
                 cluster,
             };
@@ -198,6 +205,7 @@ impl Consensus {
             consensus.spawn_monitor();
             consensus.spawn_repair_task();
             consensus.disks.start_monitoring().await;
+            consensus.poller.spawn_rounds();
             // This must follow the last `await`. It makes the other members check this node's
             // address, and this node can respond to them only after `start` has returned.
             consensus.cluster.spawn_tasks();

@@ -73,8 +73,10 @@ impl Consensus {
         let statuses = self
             .leadership
             .member_statuses(status, self.raft.leader_lease());
-        let voters = ClusterHealth::from_members(&statuses).writable_voters;
-        metrics.raft.voters_healthy.set(voters as u64);
+        let health = ClusterHealth::from_members(&statuses);
+        let raft = &metrics.raft;
+        raft.voters_healthy.set(health.writable_voters as u64);
+        raft.fault_tolerance.set(health.failure_tolerance() as u64);
         for follower in statuses.iter().filter(|member| !member.is_leader) {
             let acked = self.raft.last_acked_index_of(follower.node);
             let peer = metrics.peer(&follower.name);
@@ -147,6 +149,7 @@ impl Consensus {
         if status.role != Role::Leader {
             metrics.set_visible_peers(&[]);
             metrics.raft.voters_healthy.set(0);
+            metrics.raft.fault_tolerance.set(0);
             return;
         }
         let statuses = self.export_voters_and_acks(status);

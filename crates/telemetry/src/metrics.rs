@@ -202,6 +202,9 @@ table! {
         voters_healthy: Gauge [] = "bitacora_cluster_voters_healthy"
             "Voters that can acknowledge writes now: in contact, not far behind, and with enough \
              disk space. Includes the leader; 0 on other nodes.";
+        fault_tolerance: Gauge [] = "bitacora_cluster_fault_tolerance"
+            "Voters that may fail, the leader among them, before writes stop. It also counts the \
+             links between followers. Only the leader knows it; 0 on other nodes.";
     }
     /// What the leader measures about one other node.
     PeerMetrics {

@@ -123,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.cluster }}: if one more node fails, all writes stop."
-          description: "Only a bare quorum of the voters is up to date. First postpone all restarts and rollouts. Then find the follower that is down or behind."
+          description: "Only a bare quorum of the voters is healthy, or the followers cannot reach each other. First postpone all restarts and rollouts. Then run bitacora doctor."
           runbook: docs/runbooks/BitacoraNoFaultTolerance.md
 
       # A rolling restart causes at most one leader change per node. Each restart of a preferred leader

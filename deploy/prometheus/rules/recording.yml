@@ -66,8 +66,8 @@ groups:
             or max by (cluster, job) (last_over_time(bitacora_cluster_members{job="bitacora",role="voter"}[1h]))
 
       # The number of voters that respond and are up to date, as the leader reports.
-      # 0 without a leader. Unlike `bitacora doctor`, it counts a voter that stores entries but cannot
-      # apply them: writes go on, and that node has an alert of its own.
+      # 0 without a leader. It counts a voter that stores entries but cannot apply them, because
+      # writes go on.
       - record: cluster:bitacora_voters_in_sync:count
         expr: |
           max by (cluster, job) (
@@ -76,9 +76,15 @@ groups:
           )
           or cluster:bitacora_quorum_size:max * 0
 
-      # How many more nodes can fail before writes stop. Below 0, writes have stopped.
+      # How many more nodes can fail before writes stop. Below 0, writes have stopped. The leader
+      # reports fewer if a voter could not lead, or if followers cannot reach each other.
       - record: cluster:bitacora_spare_voters:count
         expr: |
+          max by (cluster, job) (
+            bitacora_cluster_fault_tolerance{job="bitacora"}
+              and on (cluster, job, instance) instance:bitacora_leads:bool == 1
+          ) < cluster:bitacora_voters_in_sync:count - cluster:bitacora_quorum_size:max
+          or
           cluster:bitacora_voters_in_sync:count - cluster:bitacora_quorum_size:max
 
   # Counters with one series for each process, which the label `started` identifies. Such a series

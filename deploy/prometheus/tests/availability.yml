@@ -163,6 +163,27 @@ tests:
               description: The follower is down, unreachable, or rejects the leader's entries. First check that its process is running. Then check the results of its acknowledgements.
               runbook: docs/runbooks/BitacoraReplicationStalled.md
 
+  - name: the followers cannot reach each other
+    interval: 5s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="c",instance="node1"}', values: 1x120}
+      - {series: 'up{job="bitacora",cluster="c",instance="node2"}', values: 1x120}
+      - {series: 'up{job="bitacora",cluster="c",instance="node3"}', values: 1x120}
+      - {series: 'bitacora_cluster_quorum_size{job="bitacora",cluster="c",instance="node1"}', values: 2x120}
+      - {series: 'bitacora_cluster_voters_healthy{job="bitacora",cluster="c",instance="node1"}', values: 3x120}
+      - {series: 'bitacora_cluster_fault_tolerance{job="bitacora",cluster="c",instance="node1"}', values: 1x60 0x60}
+      - {series: 'bitacora_cluster_fault_tolerance{job="bitacora",cluster="c",instance="node2"}', values: 0x120}
+      - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x120}
+      - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x120}
+      - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x120}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: cluster:bitacora_spare_voters:count
+        exp_samples: [{labels: 'cluster:bitacora_spare_voters:count{job="bitacora",cluster="c"}', value: 1}]
+      - eval_time: 9m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraNoFaultTolerance",severity="warning"}', value: 1}]
+
   - name: a follower that is installing a snapshot is not stalled
     interval: 5s
     input_series:

@@ -53,12 +53,6 @@ pub(crate) async fn change(
             Err(error) => return Err(error),
         }
 
-        // Other changes call the members one change at a time.
-        let _permits = if mode.is_dry_run {
-            forward::charge_member_connections(app, &request.budget)?
-        } else {
-            Vec::new()
-        };
         let result = change_locally(app, change, mode, deadline).await;
         let has_time_to_retry = Instant::now() + RETRY_DELAY < deadline;
         match result {
@@ -141,10 +135,8 @@ impl From<ChangeError> for ApiError {
         let text = error.to_string();
         match error {
             ChangeError::NotLeader => StoreError::NoLeader.into(),
-            ChangeError::InProgress | ChangeError::TooManyChecks => {
-                Self::new(ErrorCode::ChangeInProgress, text)
-                    .with_retry_after(Duration::from_secs(1))
-            }
+            ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
+                .with_retry_after(Duration::from_secs(1)),
             ChangeError::MemberNotFound(_) => Self::new(ErrorCode::MemberNotFound, text),
             // Leadership may still move, but the members did not change.
             ChangeError::TransferFailed(TransferError::Timeout) => {

@@ -120,7 +120,7 @@ impl Schedule {
 
     /// Whether another member has said that a majority shares the folder at this node's `backup_dir`.
     pub(super) fn is_announced_as_shared(&self) -> bool {
-        let announced = self.inner.consensus.disks.announced_backup_dir();
+        let announced = self.inner.consensus.poller.announced_backup_dir();
         announced.is_some_and(|dir| is_same(&dir, &self.inner.dir))
     }
 
@@ -176,13 +176,13 @@ impl Schedule {
     pub(super) fn announce_if_shared(&self) {
         let known = lock(&self.inner.known_folder).clone();
         if let Some(known) = known.filter(|known| known.is_shared) {
-            self.inner.consensus.disks.set_shared_backup_dir(known.dir);
+            self.inner.consensus.poller.set_shared_backup_dir(known.dir);
         }
     }
 
     /// Whether a follower may open its folder. Before it marks a new one, its leader must have had the
     /// chance to say that the folder is shared.
     pub(super) fn may_check_folder(&self) -> bool {
-        lock(&self.inner.known_folder).is_some() || self.inner.consensus.disks.was_polled()
+        lock(&self.inner.known_folder).is_some() || self.inner.consensus.poller.was_polled()
     }
 }

@@ -126,7 +126,7 @@ pub(crate) struct MembershipReport {
     pub(crate) objection: Option<String>,
 }
 
-/// From a leader, periodically: asks a member for its disk space and its health.
+/// From a leader, periodically: asks a member for its health, its disk space and its links.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Poll {
     pub(crate) cluster_id: String,
@@ -145,6 +145,8 @@ pub(crate) struct Poll {
     /// The sender's `backup_dir`, if a majority shares that folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shared_backup_dir: Option<String>,
+    /// The other followers, to which the receiver tests its links.
+    pub(crate) peers: Vec<u64>,
 }
 
 /// The response to [`Poll`].
@@ -152,6 +154,8 @@ pub(crate) struct Poll {
 pub(crate) struct PollReport {
     pub(crate) disk: DiskSpace,
     pub(crate) health: NodeHealth,
+    /// For each of [`Poll::peers`] that is tested: whether the member can call it.
+    pub(crate) links: Vec<(u64, bool)>,
     /// How much history the member wants to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history_limits: Option<HistoryLimits>,
@@ -164,21 +168,6 @@ pub(crate) struct PollReport {
     /// The member's wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,
-}
-
-/// From a leader that may be stopped: asks a follower to call another one.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ProbeLink {
-    pub(crate) cluster_id: String,
-    /// The raft id of the member to call.
-    pub(crate) to: u64,
-}
-
-/// The response to [`ProbeLink`].
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct LinkReport {
-    /// Whether that member has responded, and has accepted a stream.
-    pub(crate) is_up: bool,
 }
 
 /// From a new leader: asks the leader of `term` for the remaining TTLs of its leases.

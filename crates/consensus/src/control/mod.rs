@@ -67,8 +67,7 @@ requests! {
     "transfer_leadership": TransferLeadership => Decision<Done>, CHANGE_TIMEOUT;
     "check_membership": CheckMembership => MembershipReport, CALL_TIMEOUT;
     "call": Call => Done, POLL_TIMEOUT;
-    "disk_space": Poll => PollReport, POLL_TIMEOUT;
-    "probe_link": ProbeLink => LinkReport, CHANGE_TIMEOUT;
+    "poll": Poll => PollReport, POLL_TIMEOUT;
     "remaining_leases": RemainingLeases => LeasePage, CALL_TIMEOUT;
     "acknowledged": ExchangeDurability => DurabilityResponse, CALL_TIMEOUT;
     "state_hash": StateHash => HashReport, CALL_TIMEOUT;
@@ -86,7 +85,6 @@ impl ControlRequest {
             | Self::TransferLeadership(TransferLeadership { cluster_id, .. })
             | Self::CheckMembership(CheckMembership { cluster_id, .. })
             | Self::Poll(Poll { cluster_id, .. })
-            | Self::ProbeLink(ProbeLink { cluster_id, .. })
             | Self::RemainingLeases(RemainingLeases { cluster_id, .. })
             | Self::ExchangeDurability(ExchangeDurability { cluster_id, .. })
             | Self::StateHash(StateHash { cluster_id, .. })
@@ -282,7 +280,6 @@ mod tests {
                 ControlRequest::CheckMembership(request) => encode_again(request, response),
                 ControlRequest::Call(request) => encode_again(request, response),
                 ControlRequest::Poll(request) => encode_again(request, response),
-                ControlRequest::ProbeLink(request) => encode_again(request, response),
                 ControlRequest::RemainingLeases(request) => encode_again(request, response),
                 ControlRequest::ExchangeDurability(request) => encode_again(request, response),
                 ControlRequest::StateHash(request) => encode_again(request, response),

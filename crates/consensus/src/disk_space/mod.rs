@@ -1,48 +1,42 @@
 //! Disk space: how much the voters have, what a leader may accept with it, and which log entries
 //! are purged.
 //!
-//! A node checks its own disk five times a second. A leader asks the other voters at least once a
-//! second. Low-space restrictions are lifted automatically once there is enough space.
+//! A node checks its own disk five times a second. A leader learns about the others from its
+//! poll. Low-space restrictions are lifted automatically once there is enough space.
 //!
 //! # Invariants
 //! - A leader does not count on a voter that is low on space. A follower that is low on space
 //!   refuses writes that do not fit into its existing log files. If these files were full, it could
 //!   not even store a vote.
 
-mod clocks;
 mod maintenance;
+mod probe;
 mod tracker;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_config::LogConfig;
-use bitacora_os::lock;
-use bitacora_peer::{PeerError, Refusal, RefusalReason};
+use bitacora_peer::{Refusal, RefusalReason};
 use bitacora_state::command::{Command, Cutoffs};
 use bitacora_tasks::OnError;
-use bitacora_types::{Index, NodeName, RaftId, whole_ms};
-use futures_util::future::join_all;
+use bitacora_types::{Index, NodeName, RaftId};
 use tokio::time::Instant;
 
 pub use self::tracker::WriteCapacity;
 
-use self::clocks::PolledClock;
+use self::probe::DiskProbe;
 use self::tracker::{SpaceChange, SpaceTracker, quorum_space};
-use super::control::{Call, Poll, PollReport, send_control_request};
-use super::followers::{DeclaredTokens, DiskSpace, HistoryLimits, PollResult, SpaceLevel};
+use super::followers::{DiskSpace, SpaceLevel};
 use super::raft::{BlockedApply, Entry, Raft, is_write};
-use super::status::{Member, Role, Status};
+use super::status::{Role, Status};
 
 /// Interval between two checks of this node's disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a node that is low on space creates a snapshot, so that its log can be deleted.
 const LOW_SPACE_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a leader asks the other voters for their disk space.
-const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The checks of this node's disk that use the same report of another voter.
 const CHECKS_PER_PEER_POLL: u64 = 5;
 
@@ -57,14 +51,7 @@ const VOTE_RESERVE_BYTES: u64 = 256 << 10;
 pub struct DiskSpaceMonitor {
     raft: Raft,
     space: Arc<SpaceTracker>,
-    /// What this node reports to its leader.
-    history_limits: Arc<Mutex<Option<HistoryLimits>>>,
-    declared_tokens: Arc<Mutex<Option<Arc<DeclaredTokens>>>>,
-    polled_clock: Arc<Mutex<Option<PolledClock>>>,
-    /// This node's `backup_dir`, if it knows that a majority shares that folder.
-    shared_backup_dir: Arc<Mutex<Option<String>>>,
-    /// The same, from the last other member that has said so.
-    announced_backup_dir: Arc<Mutex<Option<String>>>,
+    probe: Arc<DiskProbe>,
 }
 
 /// What a disk can take until the next check. Ordered by level, then by bytes.
@@ -101,6 +88,7 @@ impl Headroom {
 impl DiskSpaceMonitor {
     pub(super) fn new(raft: Raft, data_dir: PathBuf, log: &LogConfig) -> Self {
         let context = raft.context();
+        let probe = DiskProbe::new(raft.clone(), &data_dir);
         let space = SpaceTracker::new(
             context.os.disk.clone(),
             data_dir,
@@ -110,11 +98,7 @@ impl DiskSpaceMonitor {
         Self {
             raft,
             space: Arc::new(space),
-            history_limits: Arc::default(),
-            declared_tokens: Arc::default(),
-            polled_clock: Arc::default(),
-            shared_backup_dir: Arc::default(),
-            announced_backup_dir: Arc::default(),
+            probe: Arc::new(probe),
         }
     }
 
@@ -128,72 +112,16 @@ impl DiskSpaceMonitor {
         self.space.volume_bytes()
     }
 
-    pub(crate) fn set_history_limits(&self, limits: HistoryLimits) {
-        *lock(&self.history_limits) = Some(limits);
+    /// Whether this node's disk has completed no test for some seconds.
+    pub(crate) fn has_stalled(&self) -> bool {
+        self.probe.has_stalled()
     }
 
-    /// Sets what this node's credentials file declares.
-    pub fn set_declared_tokens(&self, tokens: DeclaredTokens) {
-        *lock(&self.declared_tokens) = Some(Arc::new(tokens));
-    }
-
-    /// The declarations of those voters that are known to have a credentials file. Only a leader
-    /// knows those of the others.
-    pub fn voter_declarations(&self, status: &Status) -> Vec<Arc<DeclaredTokens>> {
-        let me = self.raft.context().me.node;
-        let declarations = |node| {
-            if node == me {
-                lock(&self.declared_tokens).clone()
-            } else {
-                self.raft.followers().declared_tokens(node)
-            }
-        };
-        let voters = status.members.iter().filter(|member| member.is_voter);
-        voters
-            .filter_map(|voter| declarations(voter.node))
-            .collect()
-    }
-
-    /// From now on, the polls of this node and its reports say that the folder at `dir` is shared.
-    pub fn set_shared_backup_dir(&self, dir: String) {
-        *lock(&self.shared_backup_dir) = Some(dir);
-    }
-
-    /// What another member has last passed to [`Self::set_shared_backup_dir`].
-    pub fn announced_backup_dir(&self) -> Option<String> {
-        lock(&self.announced_backup_dir).clone()
-    }
-
-    fn record_announcement(&self, shared_backup_dir: Option<String>) {
-        if shared_backup_dir.is_some() {
-            *lock(&self.announced_backup_dir) = shared_backup_dir;
-        }
-    }
-
-    /// Whether a leader has polled this node since its start.
-    pub fn was_polled(&self) -> bool {
-        lock(&self.polled_clock).is_some()
-    }
-
-    /// Responds to the poll of a leader.
-    pub(crate) fn handle_poll(&self, poll: &Poll, health: NodeHealth) -> PollReport {
-        self.record_announcement(poll.shared_backup_dir.clone());
-        let received = self.raft.context().os.clock.monotonic();
-        *lock(&self.polled_clock) = poll.clock.map(|clock| PolledClock { clock, received });
-        let space = self.local_space();
-        // This node may have no space for the entries up to the one that has set the cutoff.
-        if space.level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
-            let records = Cutoffs::of_records(Index::new(poll.records_cutoff));
-            let cutoffs = Cutoffs::all(Index::new(poll.cutoff)).max(records);
+    /// Takes over the leader's cutoffs if this node is low on space. It may then have no space for
+    /// the entries up to the one that has set them.
+    pub(crate) fn adopt_cutoffs_if_short(&self, cutoffs: Cutoffs) {
+        if self.local_space().level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
             self.raft.storage().raise_cutoffs(cutoffs);
-        }
-        PollReport {
-            disk: space,
-            health,
-            history_limits: *lock(&self.history_limits),
-            declared_tokens: lock(&self.declared_tokens).as_deref().cloned(),
-            shared_backup_dir: lock(&self.shared_backup_dir).clone(),
-            wall_unix_ms: Some(self.raft.context().os.clock.wall_unix_ms()),
         }
     }
 
@@ -305,7 +233,7 @@ impl DiskSpaceMonitor {
     /// Checks the disk for the first time, and starts to check it regularly.
     pub(super) async fn start_monitoring(&self) {
         self.poll_local_disk().await;
-        self.spawn_peer_poller();
+        self.probe.clone().spawn();
         self.spawn_maintenance();
         let tasks = &self.raft.context().tasks;
         tasks.spawn(
@@ -437,130 +365,6 @@ impl DiskSpaceMonitor {
                 .followers()
                 .purge_limit(upto, now, has_ample_space),
         )
-    }
-
-    /// Spawns the task that polls the other voters while this node leads.
-    fn spawn_peer_poller(&self) {
-        let tasks = &self.raft.context().tasks;
-        tasks.spawn_until_stopped(
-            "disk-space-others",
-            OnError::StopNode,
-            self.clone().monitor_peers(),
-        );
-    }
-
-    /// Cancel-safe: the results are only kept in memory.
-    async fn monitor_peers(self) {
-        loop {
-            let status = self.raft.status();
-            // A member that hangs must not delay the next round: an empty node listens for it.
-            let started = Instant::now();
-            self.poll_peers(&status).await;
-            // A new leader polls at once: until then, it would take all members for healthy.
-            let polled_term = (status.role == Role::Leader).then_some(status.term);
-            let is_elected =
-                |now: &Status| now.role == Role::Leader && Some(now.term) != polled_term;
-            let next_poll = started + self.peer_poll_interval(&status);
-            self.raft.wait_for_leader(next_poll, is_elected).await;
-        }
-    }
-
-    /// A member that stops may be back in a moment, and must not count as stopping then.
-    fn peer_poll_interval(&self, status: &Status) -> Duration {
-        let is_any_stopping = status
-            .members
-            .iter()
-            .filter_map(|member| self.raft.followers().health(member.node))
-            .any(|health| health.has(HealthProblem::Stopping));
-        if is_any_stopping {
-            self.raft
-                .timing()
-                .heartbeat_interval
-                .min(PEER_POLL_INTERVAL)
-        } else {
-            PEER_POLL_INTERVAL
-        }
-    }
-
-    /// Polls all other members, if this node leads. Cancel-safe.
-    pub(crate) async fn poll_peers(&self, status: &Status) {
-        if status.role != Role::Leader {
-            self.raft.followers().clear_poll_results();
-            return;
-        }
-        let me = self.raft.context().me.node;
-        let others = status.members.iter().filter(|member| member.node != me);
-        // A member that does not respond shows in the metrics of heartbeats.
-        join_all(others.map(|member| self.poll_member(status, member))).await;
-    }
-
-    /// Asks a member for its health, disk space and clock, records the result, and returns
-    /// the health.
-    ///
-    /// # Errors
-    /// The member has not responded. If another node has responded at its address, the error is
-    /// [`PeerError::Unreachable`].
-    pub(crate) async fn poll_member(
-        &self,
-        status: &Status,
-        member: &Member,
-    ) -> Result<NodeHealth, PeerError> {
-        let followers = self.raft.followers();
-        match self.request_report(status, member).await {
-            Ok(report) => {
-                let health = report.health.clone();
-                followers.record_poll(member.node, Some(report));
-                Ok(health)
-            }
-            Err(error) => {
-                followers.record_poll(member.node, None);
-                // Until its silence shows that it has stopped, a member must not look healthy again.
-                let silence = self.raft.since_last_contact(member.node);
-                if silence.is_none_or(|silence| silence >= self.raft.leader_lease()) {
-                    followers.forget_stopping(member.node);
-                }
-                Err(error)
-            }
-        }
-    }
-
-    /// Polls a member for its disk space, health and clock, and sends it this leader's cutoff and
-    /// clock.
-    async fn request_report(
-        &self,
-        status: &Status,
-        member: &Member,
-    ) -> Result<PollResult, PeerError> {
-        let context = self.raft.context();
-        let cutoffs = self.raft.storage().cutoffs();
-        let request = Poll {
-            cluster_id: context.me.cluster.to_string(),
-            cutoff: cutoffs.spared.last_changes.get(),
-            records_cutoff: cutoffs.records.get(),
-            clock: Some(self.leader_clock(status)),
-            call: Call::new(status, context.me.node, member),
-            has_majority: status.is_leader_with_quorum(self.raft.leader_lease()),
-            shared_backup_dir: lock(&self.shared_backup_dir).clone(),
-        };
-        let sent_at = self.raft.now();
-        let response = send_control_request(&*context.transport, &member.url, &request).await?;
-        if !response.responder.is_member(member.node) {
-            return Err(PeerError::unreachable("another node has its address"));
-        }
-        let report = response.body;
-        self.record_announcement(report.shared_backup_dir);
-        let now_ms = whole_ms(context.os.clock.monotonic());
-        Ok(PollResult {
-            sent_at,
-            health: report.health,
-            disk: report.disk,
-            history_limits: report.history_limits,
-            declared_tokens: report.declared_tokens.map(Arc::new),
-            // What the member's wall clock showed when this node's monotonic clock was zero.
-            clock_origin_unix_ms: report
-                .wall_unix_ms
-                .map(|theirs| theirs.saturating_sub(now_ms)),
-        })
     }
 
     /// Recomputes the write capacity from the space on all disks.

@@ -12,6 +12,8 @@ use bitacora_os::lock;
 use bitacora_peer::PeerError;
 use bitacora_types::RaftId;
 
+use super::stamps::Stamps;
+
 /// The slowest link that is expected, 64 kbit/s. At this speed, a message delays the heartbeats
 /// that are queued behind it.
 const QUEUED_BYTES_PER_MS: u64 = 8;
@@ -41,6 +43,7 @@ pub(crate) struct Transfer {
 pub(crate) struct Link {
     /// The response to the last heartbeat, if it has come from another node at the same address.
     pub(crate) wrong_node: Option<PeerError>,
+    pub(crate) stamps: Stamps,
     /// The follower's newest report.
     report: LinkReport,
     /// When the heartbeat of that report was sent.

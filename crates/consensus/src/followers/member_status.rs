@@ -6,12 +6,16 @@
 //! # Invariants
 //! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to
 //!   date. It counts for the failure tolerance only if it could also lead, and is not catching up.
+//! - The failure tolerance covers the leader, whose successor needs the links between followers.
 //! - [`ClusterHealth::dependable_voters`] decides whether the cluster can spare a node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bitacora_api_types::{CatchUp, Fitness, HealthProblem, NodeHealth};
 use bitacora_types::{Index, NodeName, RaftId};
+
+use super::mesh::{can_elect_after, unlinked_pairs};
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
 pub const VOTER_LAG_MAX_ENTRIES: u64 = 10_000;
@@ -52,6 +56,8 @@ pub struct MemberStatus {
     pub health: NodeHealth,
     /// Time since this leader requested that report. `None` until the first report.
     pub health_age: Option<Duration>,
+    /// For each other follower that it has tested: whether it can call that one.
+    pub links: BTreeMap<RaftId, bool>,
     /// The last index that it is known to have.
     pub matched: Option<Index>,
     /// Number of entries that it is not known to have.
@@ -108,7 +114,8 @@ impl MemberStatus {
     /// Whether a new entry will soon be on its disk.
     fn is_active_voter(&self) -> bool {
         let stays = !self.health.has(HealthProblem::Stopping);
-        self.is_voter && stays && self.is_alive() && self.has_space() && self.is_caught_up()
+        let can_store = self.has_space() && !self.health.has(HealthProblem::DiskStalled);
+        self.is_voter && stays && self.is_alive() && can_store && self.is_caught_up()
     }
 
     fn is_voter_with_space(&self) -> bool {
@@ -155,6 +162,9 @@ pub struct ClusterHealth {
     pub electable_voters: usize,
     /// Whether the leader is healthy. If not, no write succeeds until another node leads.
     pub is_leader_healthy: bool,
+    /// The pairs of healthy voters that cannot reach each other, each as `node2 and node3`.
+    pub unlinked_pairs: Vec<String>,
+    failure_tolerance: usize,
 }
 
 impl ClusterHealth {
@@ -177,6 +187,21 @@ impl ClusterHealth {
         let count = |predicate: fn(&MemberStatus) -> bool| {
             members.iter().filter(|member| predicate(member)).count()
         };
+        let healthy: Vec<_> = members
+            .iter()
+            .filter(|member| member.is_healthy())
+            .collect();
+        let unlinked_pairs = unlinked_pairs(&healthy);
+        let mut failure_tolerance = healthy.len().saturating_sub(quorum);
+        if !unlinked_pairs.is_empty() {
+            // The worst failures include the leader.
+            let mut followers = healthy.clone();
+            followers.retain(|voter| !voter.is_leader);
+            let leaders = healthy.len() - followers.len();
+            let is_survived =
+                |failures: &usize| can_elect_after(&followers, quorum, failures - leaders);
+            failure_tolerance = (1..=failure_tolerance).take_while(is_survived).count();
+        }
         Self {
             voters,
             learners,
@@ -184,17 +209,19 @@ impl ClusterHealth {
             voters_with_space: count(MemberStatus::is_voter_with_space),
             active_voters: count(MemberStatus::is_active_voter),
             writable_voters: count(MemberStatus::stores_writes),
-            healthy_voters: count(MemberStatus::is_healthy),
+            healthy_voters: healthy.len(),
             electable_voters: count(MemberStatus::is_electable_voter),
             is_leader_healthy: members
                 .iter()
                 .any(|member| member.is_leader && member.is_healthy()),
+            unlinked_pairs,
+            failure_tolerance,
         }
     }
 
     /// How many more voter failures the cluster can tolerate.
-    pub fn failure_tolerance(&self) -> usize {
-        self.healthy_voters.saturating_sub(self.quorum)
+    pub const fn failure_tolerance(&self) -> usize {
+        self.failure_tolerance
     }
 
     /// Whether writes have stopped, and would not continue even if all voters responded.
@@ -237,6 +264,7 @@ impl MemberStatus {
             since_last_contact: None,
             health: NodeHealth::default(),
             health_age: None,
+            links: BTreeMap::new(),
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
@@ -245,6 +273,17 @@ impl MemberStatus {
             catch_up: None,
         };
         (1..).zip(text.split(' ')).map(member).collect()
+    }
+
+    /// Like [`Self::parse_shorthand_list`], with links that are down: `23` leads from n2 to n3.
+    pub(crate) fn parse_with_cuts(text: &str, cuts: &str) -> Vec<Self> {
+        let mut members = Self::parse_shorthand_list(text);
+        for cut in cuts.split_whitespace() {
+            let (from, to) = cut.split_at(1);
+            let from = &mut members[from.parse::<usize>().unwrap() - 1];
+            from.links.insert(RaftId::new(to.parse().unwrap()), false);
+        }
+        members
     }
 }
 
@@ -285,11 +324,29 @@ mod tests {
     }
 
     #[test]
+    fn the_tolerance_covers_a_leader_whose_followers_cannot_reach_each_other() {
+        for (cluster, cuts, tolerance) in [
+            ("n1* n2 n3", "23", 0),
+            ("n1* n2 n3 +n4", "24 43", 1),
+            ("n1* n2 n3 n4 n5", "", 2),
+            ("n1* n2 n3 n4 n5", "32", 1),
+            ("n1* n2 n3 n4 n5", "23 45", 0),
+            ("n1* n2 n3 n4 n5!", "25", 1),
+            ("n1* n2 n3 n4 n5!", "23", 0),
+        ] {
+            let health = ClusterHealth::from_members(&MemberStatus::parse_with_cuts(cluster, cuts));
+            assert_eq!(health.failure_tolerance(), tolerance, "{cluster}: {cuts}");
+            assert!(health.accepts_writes());
+        }
+    }
+
+    #[test]
     fn unwell_followers_leave_no_tolerance_and_stop_writes_only_if_they_cannot_store_them() {
         for (problem, tolerance, accepts_writes) in [
             (HealthProblem::StateDiverged, 0, true),
             (HealthProblem::ApplyNeedsRepair, 0, true),
             (HealthProblem::Stopping, 0, false),
+            (HealthProblem::DiskStalled, 0, false),
             (HealthProblem::DiskFull, 0, false),
             (HealthProblem::DiskLow, 0, false),
             (HealthProblem::MemoryHigh, 1, true),

@@ -28,6 +28,7 @@ use super::declared::DeclaredTokens;
 use super::disk::DiskSpace;
 use super::history::HistoryLimits;
 use super::links::Links;
+use super::stamps::Confirmation;
 use super::vote_history::VoteHistory;
 
 /// Acknowledgements kept for each member: some seconds of full load.
@@ -61,11 +62,21 @@ pub(crate) struct PollResult {
     /// When this leader sent the poll. The report is not older.
     pub(crate) sent_at: Duration,
     pub(crate) health: NodeHealth,
+    /// See [`MemberStatus::links`](super::MemberStatus::links).
+    pub(crate) links: BTreeMap<RaftId, bool>,
     pub(crate) disk: DiskSpace,
     pub(crate) history_limits: Option<HistoryLimits>,
     pub(crate) declared_tokens: Option<Arc<DeclaredTokens>>,
     /// See [`ProgressTracker::clock_origin_unix_ms`].
     pub(crate) clock_origin_unix_ms: Option<u64>,
+}
+
+/// A poll to which a member has not responded.
+#[derive(Clone, Copy)]
+pub(crate) struct PollFailure {
+    pub(crate) sent_at: Duration,
+    /// Whether its process certainly does not run.
+    pub(crate) is_absent: bool,
 }
 
 /// When an entry became durable. Each time is `None` while it is not known.
@@ -100,6 +111,10 @@ struct ProgressTable {
     other_voters: Option<Vec<RaftId>>,
     members: BTreeMap<RaftId, FollowerProgress>,
     previous_term: Option<PreviousTerm>,
+    /// The term of this node's newest vote. In earlier terms, it no longer leads.
+    voted_term: Term,
+    /// The last entry that this node may have applied.
+    committed: Option<Position>,
 }
 
 /// A term in which this node leads or has led.
@@ -129,8 +144,8 @@ struct FollowerProgress {
     acknowledged: Option<Position>,
     /// Its last response to a poll of this leader, however long ago that was.
     last_poll: Option<PollResult>,
-    /// Whether it has not responded to the newest poll.
-    has_missed_poll: bool,
+    /// The newest poll, if it has not responded to that.
+    missed_poll: Option<PollFailure>,
     /// The snapshot that this leader is sending to it.
     snapshot: Option<SnapshotProgress>,
     /// The last index of the newest snapshot that it was sent, until it has caught up.
@@ -141,7 +156,7 @@ struct FollowerProgress {
 impl FollowerProgress {
     /// Its response to the newest poll.
     fn current_poll(&self) -> Option<&PollResult> {
-        if self.has_missed_poll {
+        if self.missed_poll.is_some() {
             return None;
         }
         self.last_poll.as_ref()
@@ -383,22 +398,38 @@ impl ProgressTracker {
 
     /// Time since a majority had responded to the leader of `term`; `None` if it never did.
     pub fn time_since_quorum_contact(&self, term: Term, now: Duration) -> Option<Duration> {
+        let contact = self.table().quorum_contact(term, None)?;
+        Some(now.saturating_sub(contact))
+    }
+
+    /// This node is about to vote in `term`, or to follow its leader.
+    pub(crate) fn record_vote(&self, term: Term) {
+        self.table().voted_term = term;
+    }
+
+    /// This node is about to apply the entries up to `committed`.
+    pub(crate) fn record_committed(&self, committed: Position) {
+        self.table().committed = Some(committed);
+    }
+
+    /// What the leader of `term` can confirm to `node` now. The commit index of a message would not
+    /// do, because a message may have waited since it was made.
+    pub(crate) fn confirmation(&self, node: RaftId, term: Term) -> Option<Confirmation> {
         let table = self.table();
-        let others = table.other_voters.as_ref()?;
-        // Of 2n+1 or 2n+2 voters, this node and n or n+1 others are a majority.
-        let Some(last_needed) = others.len().div_ceil(2).checked_sub(1) else {
-            return Some(Duration::ZERO);
-        };
-        if table.term != term {
+        // Until a leader has committed an entry of its own term, it does not know everything that
+        // is committed.
+        let committed = table.committed.filter(|last| last.term == term)?;
+        if table.voted_term > term {
             return None;
         }
-        let mut contacts: Vec<_> = others
-            .iter()
-            .filter_map(|node| table.members.get(node)?.last_contact)
-            .collect();
-        // The newest contact comes first.
-        contacts.sort_unstable_by(|a, b| b.cmp(a));
-        contacts.get(last_needed).map(|at| now.saturating_sub(*at))
+        // The follower has accepted this leader after each of its stamps.
+        let contact = table.quorum_contact(term, Some(node))?;
+        drop(table);
+        let stamp = self.links.with(node, |link| link.stamps.confirm(contact))?;
+        Some(Confirmation {
+            stamp,
+            committed: committed.index,
+        })
     }
 
     /// How long this node has led in `term`, counted from the first call with that term.
@@ -478,6 +509,30 @@ impl ProgressTracker {
         Some(self.table().last_poll(node)?.sent_at)
     }
 
+    /// The links that `node` has last reported to this leader.
+    pub(crate) fn reported_links(&self, node: RaftId) -> Option<BTreeMap<RaftId, bool>> {
+        Some(self.table().last_poll(node)?.links.clone())
+    }
+
+    /// How the newest poll of `node` has ended, if this leader has sent it at `since` or later.
+    pub(crate) fn poll_outcome(
+        &self,
+        node: RaftId,
+        since: Duration,
+    ) -> Option<Result<(), PollFailure>> {
+        let table = self.table();
+        let follower = table.members.get(&node)?;
+        let (sent_at, outcome) = match follower.missed_poll {
+            Some(failure) => (failure.sent_at, Err(failure)),
+            None => (follower.last_poll.as_ref()?.sent_at, Ok(())),
+        };
+        (sent_at >= since).then_some(outcome)
+    }
+
+    pub(crate) fn has_missed_poll(&self, node: RaftId) -> bool {
+        matches!(self.poll_outcome(node, Duration::ZERO), Some(Err(_)))
+    }
+
     /// Forgets that `node` has reported that it is stopping.
     pub(crate) fn forget_stopping(&self, node: RaftId) {
         let mut table = self.table();
@@ -499,18 +554,14 @@ impl ProgressTracker {
 
     /// Records the response of `node` to a poll. Without one, its last health and disk space still
     /// count: the disk of a node that hangs has not grown.
-    pub(crate) fn record_poll(&self, node: RaftId, result: Option<PollResult>) {
+    pub(crate) fn record_poll(&self, node: RaftId, result: Result<PollResult, PollFailure>) {
         let mut table = self.table();
         let follower = table.members.entry(node).or_default();
-        follower.has_missed_poll = result.is_none();
-        let Some(mut result) = result else {
+        follower.missed_poll = result.as_ref().err().copied();
+        let Ok(mut result) = result else {
             return;
         };
         if let Some(last) = &follower.last_poll {
-            // A poll before a decision may have overtaken the periodic one.
-            if last.sent_at > result.sent_at {
-                return;
-            }
             // A node that has just started does not know its limits yet.
             result.history_limits = result.history_limits.or(last.history_limits);
         }
@@ -531,6 +582,7 @@ impl ProgressTracker {
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
             follower.last_poll = None;
+            follower.missed_poll = None;
         }
     }
 
@@ -631,6 +683,29 @@ impl Drop for SnapshotTransferGuard<'_> {
 }
 
 impl ProgressTable {
+    /// A majority has accepted messages that the leader of `term` sent at this time or later. The
+    /// leader and the member `certain` count at any time.
+    fn quorum_contact(&self, term: Term, certain: Option<RaftId>) -> Option<Duration> {
+        let others = self.other_voters.as_ref()?;
+        // Of 2n+1 or 2n+2 voters, this node and n or n+1 others are a majority.
+        let Some(last_needed) = others.len().div_ceil(2).checked_sub(1) else {
+            return Some(Duration::MAX);
+        };
+        if self.term != term {
+            return None;
+        }
+        let last_contact = |node: &RaftId| {
+            if Some(*node) == certain {
+                return Some(Duration::MAX);
+            }
+            self.members.get(node)?.last_contact
+        };
+        let mut contacts: Vec<_> = others.iter().filter_map(last_contact).collect();
+        // The newest contact comes first.
+        contacts.sort_unstable_by(|a, b| b.cmp(a));
+        contacts.get(last_needed).copied()
+    }
+
     fn last_poll(&self, node: RaftId) -> Option<&PollResult> {
         self.members.get(&node)?.last_poll.as_ref()
     }

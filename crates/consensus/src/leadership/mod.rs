@@ -10,19 +10,18 @@ mod preferred;
 mod supervisor;
 pub mod transfer;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_api_types::{HealthProblem, NodeHealth};
-use bitacora_types::{Index, RaftId};
-use futures_util::future::join_all;
+use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpaceMonitor;
 use super::followers::{Liveness, MemberStatus};
 use super::health::local_health;
+use super::poll::Poller;
 use super::raft::Raft;
 use super::status::{Member, Status};
 
@@ -31,6 +30,7 @@ use super::status::{Member, Status};
 pub struct Leadership {
     raft: Raft,
     disks: DiskSpaceMonitor,
+    poller: Poller,
     /// When this node last gave up leadership because of its links.
     stepped_down_at: Arc<Mutex<Option<Instant>>>,
     /// Whether this node stops as soon as it has transferred leadership.
@@ -38,10 +38,11 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    pub(super) fn new(raft: Raft, disks: DiskSpaceMonitor) -> Self {
+    pub(super) fn new(raft: Raft, disks: DiskSpaceMonitor, poller: Poller) -> Self {
         Self {
             raft,
             disks,
+            poller,
             stepped_down_at: Arc::default(),
             is_leaving: Arc::default(),
         }
@@ -64,30 +65,6 @@ impl Leadership {
             health.extend([HealthProblem::Stopping]);
         }
         health
-    }
-
-    /// Asks all other members for their health, if this node leads. Cancel-safe.
-    pub(super) async fn poll_members(&self) {
-        self.disks.poll_peers(&self.raft.status()).await;
-    }
-
-    /// Asks the members `nodes` for their health, and returns the reports that arrive before
-    /// `deadline`.
-    pub(super) async fn poll_again(
-        &self,
-        nodes: &BTreeSet<RaftId>,
-        deadline: Instant,
-    ) -> BTreeMap<RaftId, NodeHealth> {
-        let status = self.raft.status();
-        let members = nodes.iter().filter_map(|node| status.member(*node));
-        let polls = members.map(|member| async {
-            let poll = self.disks.poll_member(&status, member);
-            match tokio::time::timeout_at(deadline, poll).await {
-                Ok(Ok(health)) => Some((member.node, health)),
-                Ok(Err(_)) | Err(_) => None,
-            }
-        });
-        join_all(polls).await.into_iter().flatten().collect()
     }
 
     /// Starts no election for `duration`, because this node is about to stop. It still votes.
@@ -176,6 +153,7 @@ impl Leadership {
             since_last_contact: silence,
             health,
             health_age: polled_at.map(|sent_at| now.saturating_sub(sent_at)),
+            links: followers.reported_links(member.node).unwrap_or_default(),
             matched,
             lag_entries: entry_count(status.last).saturating_sub(entry_count(matched)),
             lag: oldest_missing_entry_at.map_or(Duration::ZERO, |since| now.saturating_sub(since)),

@@ -16,13 +16,11 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use bitacora_api_types::{Fitness, HealthProblem, NodeHealth};
-use bitacora_peer::PeerError;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::OkOrError;
 use bitacora_types::{NodeName, RaftId};
-use futures_util::future::join_all;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Leadership;
 use crate::followers::MemberStatus;
@@ -32,8 +30,8 @@ use crate::transcript::Event;
 /// How long proposals in flight may take before leadership is transferred anyway. A write that
 /// takes longer gets its outcome from the successor.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
-/// Timeout of the liveness probe, if another voter can lead instead.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a transfer waits for the report of a voter, if another one can lead instead.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// If a voter has missed this many more heartbeats than another one, it is asked last. It may have
 /// just stopped, and the transfer would wait for it.
 const MISSED_HEARTBEATS_MAX: u32 = 3;
@@ -72,15 +70,6 @@ pub enum TransferError {
     Reelected,
 }
 
-/// How a voter has responded to the poll before a transfer.
-enum Probe {
-    Responded,
-    /// Its process may be slow, or may still be starting.
-    Late,
-    /// Its process certainly does not run.
-    Absent,
-}
-
 /// The voters other than the leader that respond and are nearly up to date, the best successor
 /// first. `tolerance` is how much longer than another one a voter may be silent.
 fn rank_successors(mut members: Vec<MemberStatus>, tolerance: Duration) -> Vec<MemberStatus> {
@@ -99,6 +88,7 @@ fn rank_successors(mut members: Vec<MemberStatus>, tolerance: Duration) -> Vec<M
             Reverse(voter.health.fitness()),
             voter.since_last_contact > Some(latest),
             voter.health.worst_problem().is_some(),
+            voter.links.values().filter(|is_up| !**is_up).count(),
             Reverse(voter.matched),
         )
     });
@@ -252,8 +242,9 @@ impl Leadership {
         Ok(self.rank_successors(members))
     }
 
-    /// Polls the candidates, because their last reports may be a second old. Returns those that
-    /// may take over, in the order in which to ask them. This leader keeps serving meanwhile.
+    /// Waits for the next round of the poll, because the last reports may be a second old. Returns
+    /// the voters that may take over, in the order in which to ask them. This leader keeps serving
+    /// meanwhile.
     async fn choose_successors(
         &self,
         status: &Status,
@@ -264,39 +255,26 @@ impl Leadership {
         let half_remaining = deadline.saturating_duration_since(Instant::now()) / 2;
         let wait_max = match to {
             Some(_) => half_remaining,
-            None => PROBE_TIMEOUT.min(half_remaining),
+            None => REPORT_TIMEOUT.min(half_remaining),
         };
-        let probes = candidates
-            .iter()
-            .map(|voter| self.probe(status, voter.node, wait_max));
-        let probes = join_all(probes).await;
+        let nodes: Vec<_> = candidates.iter().map(|voter| voter.node).collect();
+        let requested_at = self.poller.await_round(&nodes, wait_max).await;
 
+        let followers = self.raft.followers();
         let mut responsive = Vec::new();
         let mut late = Vec::new();
-        for (mut voter, probe) in candidates.into_iter().zip(probes) {
-            voter.health = self.raft.followers().health(voter.node).unwrap_or_default();
-            match probe {
-                Probe::Responded => responsive.push(voter),
+        for mut voter in candidates {
+            voter.health = followers.health(voter.node).unwrap_or_default();
+            match followers.poll_outcome(voter.node, requested_at) {
+                Some(Ok(())) => responsive.push(voter),
+                Some(Err(failure)) if failure.is_absent => {}
                 // If the caller names no successor, a slow one is better than none.
-                Probe::Late if to.is_none() => late.push(voter),
-                Probe::Late | Probe::Absent => {}
+                _ if to.is_none() => late.push(voter),
+                _ => {}
             }
         }
         let ranked = [self.rank_successors(responsive), self.rank_successors(late)].concat();
         fit_successors(&ranked, fitness_min(&self.health(), to))
-    }
-
-    /// Polls a voter, which also records its health.
-    async fn probe(&self, status: &Status, node: RaftId, wait_max: Duration) -> Probe {
-        let Some(member) = status.member(node) else {
-            return Probe::Absent;
-        };
-        match timeout(wait_max, self.disks.poll_member(status, member)).await {
-            Ok(Ok(_)) => Probe::Responded,
-            Ok(Err(PeerError::Unreachable(_))) => Probe::Absent,
-            // A timeout, a refusal or a broken connection does not prove that the process is gone.
-            Ok(Err(_)) | Err(_) => Probe::Late,
-        }
     }
 
     /// Lets the proposals in flight finish, and then asks one successor after the other, until an

@@ -10,10 +10,8 @@
 //!   it was removed only by a node with a committed membership from after it joined.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::time::Duration;
 
-use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_types::{Index, NodeName, RaftId};
 use futures_util::future::BoxFuture;
 use tokio::sync::MutexGuard;
@@ -33,6 +31,8 @@ use crate::status::Role;
 pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// For how many heartbeat intervals a plan waits for the members to respond.
 const CONTACT_HEARTBEATS: u32 = 3;
+/// The time between two rounds of the poll while a plan waits.
+const CHECK_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes a plan for these members.
 type Planner<'a> = dyn Fn(&[MemberStatus]) -> Result<ChangePlan, MemberNotFound> + Sync + 'a;
@@ -52,9 +52,6 @@ pub enum ChangeError {
     /// There is one change at a time.
     #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
-    /// One check at a time tests the links between the followers.
-    #[error("too many checks wait to test the links between the followers; try again")]
-    TooManyChecks,
     /// There is no member with that name.
     #[error(transparent)]
     MemberNotFound(#[from] MemberNotFound),
@@ -93,114 +90,74 @@ impl Cluster {
         change: &MembershipChange,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
-        let planner = |members: &[MemberStatus]| plan::plan(change, members);
-        let started = Instant::now();
-        let statuses = self.poll_and_wait(started, &planner, deadline).await?;
-        self.confirm_plan(started, &statuses, &planner, deadline)
+        self.check(&|members| plan::plan(change, members), deadline)
             .await
     }
 
     /// Whether the cluster can spare the node `name`, or any one node.
     ///
     /// # Errors
-    /// Those of [`Self::plan_change`], and [`ChangeError::TooManyChecks`].
+    /// Those of [`Self::plan_change`].
     pub async fn plan_stop(
         &self,
         name: Option<&NodeName>,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
-        let planner = |members: &[MemberStatus]| plan::plan_stop(name, members);
-        let started = Instant::now();
-        let statuses = self.poll_and_wait(started, &planner, deadline).await?;
-
-        let leader_stays = name.is_some_and(|name| *name != self.inner.identity.name);
-        if leader_stays || !planner(&statuses)?.is_allowed(Force::No) {
-            return self
-                .confirm_plan(started, &statuses, &planner, deadline)
-                .await;
-        }
-
-        let links = self.probe_links(started, deadline).await?;
-        let statuses = self.statuses_since(started)?;
-        let planner = |members: &[MemberStatus]| plan::plan_leader_stop(name, members, &links);
-        self.confirm_plan(started, &statuses, &planner, deadline)
+        self.check(&|members| plan::plan_stop(name, members), deadline)
             .await
     }
 
-    /// Polls all members, and returns the result of [`Self::wait_for_responses`].
-    async fn poll_and_wait(
+    /// Makes a plan, as soon as enough members have reported in a round that began after this call.
+    async fn check(
         &self,
-        started: Instant,
-        planner: &Planner<'_>,
-        deadline: Instant,
-    ) -> Result<Vec<MemberStatus>, ChangeError> {
-        let mut waiting = pin!(self.wait_for_responses(started, planner, deadline));
-        // Cancel-safe: the wait is polled again, and needs no response from a member that hangs.
-        tokio::select! {
-            biased;
-            statuses = &mut waiting => statuses,
-            () = self.inner.leadership.poll_members() => waiting.await,
-        }
-    }
-
-    /// The plan for `statuses`. If it is allowed, it is made again after a final poll.
-    async fn confirm_plan(
-        &self,
-        started: Instant,
-        statuses: &[MemberStatus],
         planner: &Planner<'_>,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
-        let plan = planner(statuses)?;
-        if !plan.is_allowed(Force::No) {
-            return Ok(plan);
-        }
-
-        // A member that responded early may have failed while the others were awaited. All that
-        // respond now were alive at the same moment.
-        let asked = alive_followers(statuses);
-        let reports = self.inner.leadership.poll_again(&asked, deadline).await;
-        let mut statuses = self.statuses_since(started)?;
-        apply_final_poll(&mut statuses, &reports);
-        Ok(planner(&statuses)?)
-    }
-
-    /// The members, as soon as enough of them have responded to messages sent after `started`.
-    async fn wait_for_responses(
-        &self,
-        started: Instant,
-        planner: &Planner<'_>,
-        deadline: Instant,
-    ) -> Result<Vec<MemberStatus>, ChangeError> {
+        let started = Instant::now();
+        let since = self.inner.raft.now();
         // A live member responds to one of the next heartbeats. A dead one must not delay a change
-        // that is allowed without it, nor use up the time for the final poll.
-        let heartbeat_interval = self.inner.raft.context().timing.heartbeat_interval;
+        // that is allowed without it, nor use up the time for the change.
+        let heartbeat_interval = self.inner.raft.timing().heartbeat_interval;
         let contact_timeout = heartbeat_interval
             .saturating_mul(CONTACT_HEARTBEATS)
             .min(deadline.saturating_duration_since(started) / 2);
-        let contact_deadline = started + contact_timeout;
         let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
 
+        let mut next_round = started;
         loop {
-            let statuses = self.statuses_since(started)?;
+            let mut statuses = self.statuses_since(since)?;
+            let has_untested_links = count_untested_links_as_down(&mut statuses);
             let plan = planner(&statuses)?;
 
             let now = Instant::now();
-            let is_last_round = now + POLL_INTERVAL >= deadline;
-            if is_last_round || is_final(&plan, &statuses, now >= contact_deadline) {
-                return Ok(statuses);
+            let has_suspect = statuses
+                .iter()
+                .any(|member| member.liveness == Liveness::Suspect);
+            let could_all_respond = now >= started + contact_timeout;
+            let is_certain = !has_suspect && !has_untested_links;
+            let is_final = if plan.is_allowed(Force::No) {
+                is_certain || could_all_respond
+            } else {
+                // An objection may still go away: a new leader hears from a member before it knows
+                // that the member is up to date.
+                is_certain && could_all_respond
+            };
+            if is_final || now + POLL_INTERVAL >= deadline {
+                return Ok(plan);
+            }
+            if now >= next_round {
+                self.inner.poller.request_round();
+                next_round = now + CHECK_ROUND_INTERVAL;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The members, of which only those are alive that have acknowledged a message and reported
-    /// their health since `started`. One that responded before may be dead or stopping by now.
-    pub(super) fn statuses_since(
-        &self,
-        started: Instant,
-    ) -> Result<Vec<MemberStatus>, ChangeError> {
-        let status = self.inner.raft.status();
+    /// The members, of which only those are alive that have acknowledged a message and responded to
+    /// their last poll, both sent `since`. One that responded before may be dead or stopping by now.
+    fn statuses_since(&self, since: Duration) -> Result<Vec<MemberStatus>, ChangeError> {
+        let raft = &self.inner.raft;
+        let status = raft.status();
         // A leader that was removed continues for a moment, until another node takes over. It
         // must not decide about the members of a cluster that it has left.
         let is_member = status.member(self.inner.identity.node).is_some();
@@ -208,13 +165,11 @@ impl Cluster {
             return Err(ChangeError::NotLeader);
         }
 
-        let leadership = &self.inner.leadership;
-        let mut statuses = leadership.member_statuses(&status, started.elapsed());
-        for member in &mut statuses {
-            let has_reported = member
-                .health_age
-                .is_some_and(|age| age <= started.elapsed());
-            if member.is_alive() && !has_reported {
+        let recent = raft.now().saturating_sub(since);
+        let mut statuses = self.inner.leadership.member_statuses(&status, recent);
+        for member in statuses.iter_mut().filter(|member| !member.is_leader) {
+            let outcome = raft.followers().poll_outcome(member.node, since);
+            if member.is_alive() && !matches!(outcome, Some(Ok(()))) {
                 member.liveness = Liveness::Suspect;
             }
         }
@@ -430,61 +385,23 @@ fn ids(nodes: &BTreeSet<RaftId>) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.get()).collect()
 }
 
-fn alive_followers(members: &[MemberStatus]) -> BTreeSet<RaftId> {
-    members
+/// A check does not count on a link that is not tested yet, as after the restart of a node. Returns
+/// whether there is such a link.
+fn count_untested_links_as_down(members: &mut [MemberStatus]) -> bool {
+    let is_live_follower = |member: &MemberStatus| member.is_alive() && !member.is_leader;
+    let followers: Vec<_> = members
         .iter()
-        .filter(|member| member.is_alive() && !member.is_leader)
+        .filter(|member| is_live_follower(member))
         .map(|member| member.node)
-        .collect()
-}
-
-/// Lets only those followers count that have a report, and are not stopping according to it.
-fn apply_final_poll(members: &mut [MemberStatus], reports: &BTreeMap<RaftId, NodeHealth>) {
-    for member in members.iter_mut().filter(|member| !member.is_leader) {
-        match reports.get(&member.node) {
-            // The stored report no longer says so if the member has exited since.
-            Some(health) if health.has(HealthProblem::Stopping) => {
-                member.health.extend([HealthProblem::Stopping]);
+        .collect();
+    let mut has_untested = false;
+    for member in members.iter_mut().filter(|member| is_live_follower(member)) {
+        for other in &followers {
+            if *other != member.node && !member.links.contains_key(other) {
+                member.links.insert(*other, false);
+                has_untested = true;
             }
-            None if member.is_alive() => member.liveness = Liveness::Suspect,
-            Some(_) | None => {}
         }
     }
-}
-
-/// Whether waiting for more responses would not improve `plan`. `could_all_respond` says that each
-/// live member has had the time for a response.
-fn is_final(plan: &ChangePlan, members: &[MemberStatus], could_all_respond: bool) -> bool {
-    let is_allowed = plan.is_allowed(Force::No);
-    let is_uncertain = members
-        .iter()
-        .any(|member| member.liveness == Liveness::Suspect);
-    if is_uncertain {
-        return is_allowed && could_all_respond;
-    }
-    // An objection may still go away: a new leader hears from a member before it knows that the
-    // member is up to date.
-    is_allowed || could_all_respond
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn followers_that_are_silent_or_stopping_in_the_final_poll_do_not_count() {
-        let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3 n4 n5!");
-        let mut stopping = NodeHealth::default();
-        stopping.extend([HealthProblem::Stopping]);
-        let reports = BTreeMap::from([
-            (RaftId::new(2), NodeHealth::default()),
-            (RaftId::new(3), stopping),
-        ]);
-
-        apply_final_poll(&mut members, &reports);
-
-        let plan = plan::plan_stop(None, &members).unwrap();
-        assert_eq!(plan.before.healthy_voters, 2);
-        assert!(members[4].is_dead());
-    }
+    has_untested
 }

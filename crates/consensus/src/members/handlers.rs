@@ -16,8 +16,8 @@ use super::plan::{Force, MembershipChange};
 use crate::control::{
     self, Admission, Admit, Call, CheckMembership, CheckRejoin, ControlRequest, Done,
     DurabilityResponse, ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage,
-    LinkReport, MembershipStatus, Poll, PollReport, ProbeLink, Promote, RemainingLeases,
-    ReserveRejoin, Responder, Retry, StateHash, TransferLeadership,
+    MembershipStatus, Poll, PollReport, Promote, RemainingLeases, ReserveRejoin, Responder, Retry,
+    StateHash, TransferLeadership,
 };
 use crate::identity::{MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
@@ -100,10 +100,6 @@ impl Cluster {
             }
             ControlRequest::Call(_) => me.respond::<Call>(Done {}),
             ControlRequest::Poll(request) => me.respond::<Poll>(self.handle_poll(&request).await),
-            ControlRequest::ProbeLink(request) => {
-                let is_up = self.can_reach(RaftId::new(request.to)).await;
-                me.respond::<ProbeLink>(LinkReport { is_up })
-            }
             ControlRequest::RemainingLeases(request) => {
                 let leases = remaining_leases(&self.inner.raft, request.term, request.from);
                 me.respond::<RemainingLeases>(LeasePage { leases })
@@ -158,7 +154,7 @@ impl Cluster {
         self.wait_until_disk_confirmed(Instant::now() + CONFIRMATION_GRACE)
             .await;
         let health = self.inner.leadership.announced_health();
-        self.inner.disks.handle_poll(poll, health)
+        self.inner.poller.handle_poll(poll, health)
     }
 
     /// Admits a node as a learner, unless it is a member already, and waits until the admission is

@@ -8,7 +8,6 @@ mod check_round;
 mod claim;
 mod handlers;
 mod leaderless_reason;
-mod links;
 mod membership_check;
 pub mod plan;
 mod reconcile;
@@ -26,10 +25,10 @@ pub use crate::integrity::LostEntries;
 
 use self::addresses::{AdvertisedAddresses, RemovalReason};
 use self::wait_log::WaitLog;
-use super::disk_space::DiskSpaceMonitor;
 use super::identity::Identity;
 use super::integrity::DiskIntegrity;
 use super::leadership::Leadership;
+use super::poll::Poller;
 use super::raft::Raft;
 
 /// The membership of this node. Clones share state.
@@ -40,7 +39,7 @@ pub struct Cluster {
 
 struct Inner {
     raft: Raft,
-    disks: DiskSpaceMonitor,
+    poller: Poller,
     leadership: Leadership,
     identity: Identity,
     advertised: AdvertisedAddresses,
@@ -48,9 +47,6 @@ struct Inner {
     may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
     change_lock: tokio::sync::Mutex<()>,
-    /// Held while the links between the followers are tested. A test opens a connection for each
-    /// link, and many at once would starve the heartbeats.
-    link_test_lock: tokio::sync::Mutex<()>,
     /// The fenced member that this leader has last allowed to rejoin.
     rejoining: Mutex<Option<RejoiningMember>>,
     /// What this node waits for while it has no leader, as text.
@@ -69,7 +65,7 @@ struct RejoiningMember {
 impl Cluster {
     pub(super) fn new(
         raft: Raft,
-        disks: DiskSpaceMonitor,
+        poller: Poller,
         leadership: Leadership,
         identity: Identity,
         advertised: AdvertisedAddresses,
@@ -77,13 +73,12 @@ impl Cluster {
         let inner = Inner {
             may_be_single_voter: AtomicBool::new(identity.has_log),
             change_lock: tokio::sync::Mutex::new(()),
-            link_test_lock: tokio::sync::Mutex::new(()),
             wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
             wait_log: WaitLog::default(),
             rejoining: Mutex::default(),
             removal: watch::Sender::new(None),
             raft,
-            disks,
+            poller,
             leadership,
             identity,
             advertised,

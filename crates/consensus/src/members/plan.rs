@@ -8,13 +8,14 @@
 //! - A change after which no majority would respond must be forced.
 //! - No change leaves a cluster without a voter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::time::Duration;
 
 use bitacora_api_types::NodeHealth;
 use bitacora_types::{NodeName, RaftId};
 
+use crate::followers::mesh::{can_elect, unlinked_pairs};
 use crate::followers::{ClusterHealth, Liveness, MemberStatus};
 
 /// A membership change. Members are given by their names.
@@ -148,6 +149,11 @@ pub fn plan(
     };
     plan.after = ClusterHealth::from_members(&after);
     plan.add_quorum_objections_and_notes();
+    if plan.removes_leader
+        && let Some(problem) = election_problem(&after)
+    {
+        plan.require_force(format!("afterwards {problem}"));
+    }
     Ok(plan)
 }
 
@@ -177,6 +183,7 @@ pub fn plan_stop(
         .map(|member| without(&member.name))
         .min_by_key(|after| after.dependable_voters(&before));
     let after = worst.unwrap_or_default();
+    let may_stop_leader = stopped.iter().any(|member| member.is_leader);
 
     let left = after.dependable_voters(&before);
     let quorum = before.quorum;
@@ -198,42 +205,27 @@ pub fn plan_stop(
     };
     if left < quorum {
         plan.forbid("no majority would remain");
-    }
-    Ok(plan)
-}
-
-/// A member can call another one, and gets its response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Link {
-    pub(super) from: RaftId,
-    pub(super) to: RaftId,
-}
-
-/// Like [`plan_stop`], if the node is or may be the leader. Then the others need a successor.
-pub(super) fn plan_leader_stop(
-    name: Option<&NodeName>,
-    members: &[MemberStatus],
-    links: &BTreeSet<Link>,
-) -> Result<ChangePlan, MemberNotFound> {
-    let mut plan = plan_stop(name, members)?;
-    if plan.is_allowed(Force::No) && !has_successor(members, links) {
-        plan.change = format!(
-            "without {}, no majority of the voters reaches each other (no response in time between \
-             {}); check the network between them",
-            name.map_or("the leader", NodeName::as_str),
-            unlinked_pairs(&dependable_followers(members), links).join(", "),
-        );
+    } else if may_stop_leader && let Some(problem) = election_problem(members) {
+        let name = name.map_or("the leader", NodeName::as_str);
+        plan.change = format!("without {name}, {problem}");
         plan.forbid("no successor could be elected");
     }
     Ok(plan)
 }
 
-/// Whether there is a majority without the leader, of which all have `links` to each other. One
-/// well-connected follower is not enough: only the one with the newest log can win their votes
-/// (Raft, §5.4.1).
-pub(super) fn has_successor(members: &[MemberStatus], links: &BTreeSet<Link>) -> bool {
+/// Says so if the links between the followers would keep them from electing a leader.
+fn election_problem(members: &[MemberStatus]) -> Option<String> {
+    let followers = dependable_followers(members);
+    let pairs = unlinked_pairs(&followers);
     let quorum = ClusterHealth::from_members(members).quorum;
-    has_clique(&dependable_followers(members), quorum, links)
+    if pairs.is_empty() || can_elect(&followers, quorum) {
+        return None;
+    }
+    Some(format!(
+        "no majority of the voters reaches each other (no response in time between {}); check the \
+         network between them",
+        pairs.join(", ")
+    ))
 }
 
 fn dependable_followers(members: &[MemberStatus]) -> Vec<&MemberStatus> {
@@ -245,42 +237,6 @@ fn dependable_followers(members: &[MemberStatus]) -> Vec<&MemberStatus> {
         .iter()
         .filter(|member| !member.is_leader && is_dependable(member))
         .collect()
-}
-
-/// Whether `size` of the `members` are all linked to each other.
-fn has_clique(members: &[&MemberStatus], size: usize, links: &BTreeSet<Link>) -> bool {
-    if size == 0 {
-        return true;
-    }
-    if members.len() < size {
-        return false;
-    }
-    let Some((first, rest)) = members.split_first() else {
-        return false;
-    };
-    let mut neighbours = rest.to_vec();
-    neighbours.retain(|other| are_linked(first, other, links));
-    has_clique(&neighbours, size - 1, links) || has_clique(rest, size, links)
-}
-
-/// Both directions are needed: a leader calls its followers to replicate, and they call it to
-/// forward requests.
-fn are_linked(one: &MemberStatus, other: &MemberStatus, links: &BTreeSet<Link>) -> bool {
-    let is_up = |from, to| links.contains(&Link { from, to });
-    is_up(one.node, other.node) && is_up(other.node, one.node)
-}
-
-/// The pairs of `members` that are not linked, each as `node2 and node3`.
-fn unlinked_pairs(members: &[&MemberStatus], links: &BTreeSet<Link>) -> Vec<String> {
-    let mut pairs = Vec::new();
-    for (at, one) in members.iter().enumerate() {
-        for other in members.iter().skip(at + 1) {
-            if !are_linked(one, other, links) {
-                pairs.push(format!("{} and {}", one.name, other.name));
-            }
-        }
-    }
-    pairs
 }
 
 fn describe(change: &MembershipChange) -> String {
@@ -550,6 +506,7 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
         since_last_contact: None,
         health: NodeHealth::default(),
         health_age: None,
+        links: BTreeMap::new(),
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,
@@ -612,6 +569,7 @@ mod tests {
             (EntriesLost, false),
             (Rejoining, false),
             (DiskUnconfirmed, false),
+            (DiskStalled, false),
             (Stopping, false),
             (StateDiverged, false),
             (ApplyNeedsRepair, false),
@@ -667,29 +625,26 @@ mod tests {
 
     #[test]
     fn the_leader_may_stop_only_if_a_majority_of_dependable_followers_is_linked() {
-        // Each word is a link: `23` leads from n2 to n3.
         let table = [
-            ("n1* n2 n3", "", false),
-            ("n1* n2 n3", "23", false),
-            ("n1* n2 n3", "23 32", true),
-            ("n1* n2 n3", "12 21 13 31", false),
-            ("n1* n2 n3 +n4", "24 42 34 43", false),
-            ("n1* n2 n3 n4 n5", "23 32 45 54", false),
-            ("n1* n2 n3 n4 n5", "23 32 24 42 25 52", false),
-            ("n1* n2 n3 n4 n5", "23 32 34 43 45 54 25 52", false),
-            ("n1* n2 n3 n4 n5", "23 32 34 43 45 54 35 53", true),
-            ("n1* n2 n3 n4 n5?", "23 32 24 42 34 43", true),
-            ("n1* n2 n3 n4 n5?", "23 32 25 52 35 53", false),
+            ("n1* n2 n3", "23 32", false),
+            ("n1* n2 n3", "32", false),
+            ("n1* n2 n3", "", true),
+            ("n1* n2 n3 +n4", "23", false),
+            ("n1* n2 n3 n4 n5", "24 25 34 35", false),
+            ("n1* n2 n3 n4 n5", "34 35 45", false),
+            ("n1* n2 n3 n4 n5", "24 35", false),
+            ("n1* n2 n3 n4 n5", "24 25", true),
+            ("n1* n2 n3 n4 n5?", "25 35 45", true),
+            ("n1* n2 n3 n4 n5?", "24", false),
         ];
-        for (cluster, words, is_allowed) in table {
-            let members = MemberStatus::parse_shorthand_list(cluster);
-            let link = |word: &str| Link {
-                from: RaftId::new(word[..1].parse().unwrap()),
-                to: RaftId::new(word[1..].parse().unwrap()),
-            };
-            let links = words.split_whitespace().map(link).collect();
-            let plan = plan_leader_stop(Some(&name("n1")), &members, &links).unwrap();
-            assert_eq!(plan.is_allowed(Force::No), is_allowed, "{cluster}: {words}");
+        for (cluster, cuts, is_allowed) in table {
+            let members = MemberStatus::parse_with_cuts(cluster, cuts);
+            let case = format!("{cluster}: {cuts}");
+            assert_eq!(may_stop(Some("n1"), &members), is_allowed, "{case}");
+            assert_eq!(may_stop(None, &members), is_allowed, "{case}");
+            assert!(may_stop(Some("n2"), &members), "{case}");
+            let removal = plan(&MembershipChange::Remove { name: name("n1") }, &members).unwrap();
+            assert_eq!(removal.is_allowed(Force::No), is_allowed, "{case}");
         }
     }
 

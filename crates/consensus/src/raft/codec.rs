@@ -433,13 +433,28 @@ mod tests {
 
     use super::super::types::TypeConfig;
     use super::*;
+    use crate::followers::stamps::{Confirmation, ResponseStamp};
     use crate::raft::network::messages::{
-        AppendMessage, AppendResponse, ChunkResponse, SnapshotChunk, decode_append,
-        decode_append_response, decode_chunk, decode_chunk_response, decode_transfer_leader,
-        decode_vote_request, decode_vote_response, encode_append, encode_append_response,
-        encode_chunk, encode_chunk_response, encode_transfer_leader, encode_vote_request,
-        encode_vote_response,
+        AppendMessage, AppendResponse, ChunkResponse, SnapshotChunk, StampedResponse,
+        decode_append, decode_append_response, decode_chunk, decode_chunk_response,
+        decode_transfer_leader, decode_vote_request, decode_vote_response, encode_append,
+        encode_append_response, encode_chunk, encode_chunk_response, encode_transfer_leader,
+        encode_vote_request, encode_vote_response,
     };
+
+    fn confirmation(at_ms: u64) -> Confirmation {
+        let stamp = ResponseStamp {
+            process: 7,
+            at: Duration::from_millis(at_ms),
+        };
+        let committed = bitacora_types::Index::new(9);
+        Confirmation { stamp, committed }
+    }
+
+    fn stamped(response: AppendResponse) -> StampedResponse {
+        let stamp = Some(confirmation(20).stamp);
+        StampedResponse { response, stamp }
+    }
 
     fn vote(committed: bool) -> Vote {
         Vote {
@@ -516,19 +531,19 @@ mod tests {
             last_log_id: Some(log_id(2, 7)),
         };
         let transfer = TransferLeaderRequest::new(vote(true), 1, Some(log_id(3, 9)));
-        let higher = AppendResponse::HigherVote(vote(true));
+        let higher = StampedResponse {
+            response: AppendResponse::HigherVote(vote(true)),
+            stamp: None,
+        };
         vec![
-            (
-                "append",
-                encode_append(&append(), Some(Duration::from_millis(20))),
-            ),
+            ("append", encode_append(&append(), Some(confirmation(20)))),
             (
                 "append_success",
-                encode_append_response(&AppendResponse::Success),
+                encode_append_response(&stamped(AppendResponse::Success)),
             ),
             (
                 "append_conflict",
-                encode_append_response(&AppendResponse::Conflict),
+                encode_append_response(&stamped(AppendResponse::Conflict)),
             ),
             ("append_higher_vote", encode_append_response(&higher)),
             ("vote_request", encode_vote_request(&vote_request)),
@@ -610,10 +625,10 @@ mod tests {
 
     #[test]
     fn an_append_is_read_as_it_was_written() {
-        let bytes = encode_append(&append(), Some(Duration::from_millis(20)));
+        let bytes = encode_append(&append(), Some(confirmation(20)));
         let AppendMessage {
             request: read,
-            quorum_age,
+            confirmation: confirmed,
         } = decode_append(bytes).unwrap();
         assert_eq!(read.entries, append().entries);
         assert_eq!(
@@ -621,13 +636,13 @@ mod tests {
             (append().vote, append().prev_log_id)
         );
         assert_eq!(
-            (read.leader_commit, quorum_age),
-            (append().leader_commit, Some(Duration::from_millis(20)))
+            (read.leader_commit, confirmed),
+            (append().leader_commit, Some(confirmation(20)))
         );
         assert_eq!(
             decode_append(encode_append(&append(), None))
                 .unwrap()
-                .quorum_age,
+                .confirmation,
             None
         );
         assert_eq!(decode_chunk(encode_chunk(&chunk())).unwrap(), chunk());
@@ -782,7 +797,7 @@ mod tests {
                 AppendResponse::Success,
                 AppendResponse::Conflict,
                 AppendResponse::HigherVote(vote),
-            ] {
+            ].map(stamped) {
                 let read = decode_append_response(encode_append_response(&response));
                 prop_assert_eq!(read, Ok(response));
             }
@@ -793,7 +808,7 @@ mod tests {
             (vote, previous, term) in (any_vote(), proptest::option::of(any_log_id()), 0..TERM_MAX),
             payloads in vec(any_payload(), 0..5),
             (meta, part) in (any_meta(), vec(any::<u8>(), 0..100)),
-            age_ms in proptest::option::of(0..u32::MAX),
+            stamp_ms in proptest::option::of(0..u32::MAX),
         ) {
             prop_assert_eq!(decode_snapshot_meta(encode_snapshot_meta(&meta)), Ok(meta.clone()));
             let bytes = Bytes::from(part);
@@ -806,16 +821,16 @@ mod tests {
             for entry in &entries {
                 prop_assert_eq!(decode_entry(encode_entry(entry)), Ok(entry.clone()));
             }
-            let age = age_ms.map(|ms| Duration::from_millis(u64::from(ms)));
+            let sent = stamp_ms.map(|ms| confirmation(u64::from(ms)));
             let request = AppendEntriesRequest {
                 vote,
                 prev_log_id: previous,
                 entries: entries.clone(),
                 leader_commit: previous,
             };
-            let AppendMessage { request: read, quorum_age } =
-                decode_append(encode_append(&request, age)).unwrap();
-            prop_assert_eq!((read.vote, read.prev_log_id, quorum_age), (vote, previous, age));
+            let AppendMessage { request: read, confirmation: confirmed } =
+                decode_append(encode_append(&request, sent)).unwrap();
+            prop_assert_eq!((read.vote, read.prev_log_id, confirmed), (vote, previous, sent));
             prop_assert_eq!((read.leader_commit, read.entries), (previous, entries));
         }
     }

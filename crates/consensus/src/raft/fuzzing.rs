@@ -54,7 +54,7 @@ pub(crate) fn check_round_trip<T, E>(
 pub(crate) fn check_message(kind: u8, body: &Bytes) {
     match kind {
         0 => check_round_trip(body, Encodings::Many, messages::decode_append, |append| {
-            messages::encode_append(&append.request, append.quorum_age)
+            messages::encode_append(&append.request, append.confirmation)
         }),
         1 => {
             check_round_trip(

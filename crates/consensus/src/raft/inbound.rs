@@ -10,10 +10,11 @@ use openraft::EntryPayload;
 use openraft::raft::{AppendError, VoteResponse};
 
 use super::election::leader_contact::CommitReport;
-use super::network::messages::{self, AppendMessage, AppendResponse};
+use super::network::messages::{self, AppendMessage, AppendResponse, StampedResponse};
 use super::node::Raft;
 use super::types::{Entry, Vote};
 use crate::followers::links::LinkReport;
+use crate::followers::stamps::{Confirmation, ResponseStamp};
 use crate::transcript::Event;
 
 pub(crate) fn malformed_refusal(why: impl std::fmt::Display) -> Refusal {
@@ -85,7 +86,7 @@ impl Raft {
             Err(refusal) => Err(refusal),
         };
 
-        let result = match &response {
+        let result = match response.as_ref().map(|stamped| stamped.response) {
             Ok(AppendResponse::Success) => {
                 self.inner.leader.heartbeats.record_contact(received);
                 AppendResult::Success
@@ -126,7 +127,7 @@ impl Raft {
         let response = self.append(from, append).await?;
 
         // A heartbeat of a deposed leader does not count.
-        if !matches!(response, AppendResponse::HigherVote(_)) {
+        if response.stamp.is_some() {
             metrics.heartbeats.increment();
             let interval = context.timing.heartbeat_interval;
             let heartbeats = &self.inner.leader.heartbeats;
@@ -144,9 +145,16 @@ impl Raft {
         Ok(messages::encode_heartbeat_response(&response, report))
     }
 
-    async fn append(&self, from: RaftId, append: AppendMessage) -> Result<AppendResponse, Refusal> {
+    async fn append(
+        &self,
+        from: RaftId,
+        append: AppendMessage,
+    ) -> Result<StampedResponse, Refusal> {
         check_sender(from, &append.request.vote, SenderRole::Leader)?;
-        let commit_report = self.commit_report(&append);
+        let stamp = ResponseStamp {
+            process: self.inner.leader.process,
+            at: self.now(),
+        };
         let transcript_entries = self.entries_for_transcript(&append.request.entries);
         let response = self
             .inner
@@ -154,16 +162,21 @@ impl Raft {
             .append_entries(append.request)
             .await
             .map_err(stopped_refusal)?;
-        Ok(match response {
+        let response = match response {
             Ok(_) => {
-                if let Some(report) = commit_report {
-                    self.update_freshness(report);
+                if let Some(confirmation) = append.confirmation {
+                    self.update_freshness(confirmation);
                 }
                 self.log_replicated(from, &transcript_entries);
                 AppendResponse::Success
             }
             Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
             Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        };
+        let has_accepted = !matches!(response, AppendResponse::HigherVote(_));
+        Ok(StampedResponse {
+            response,
+            stamp: has_accepted.then_some(stamp),
         })
     }
 
@@ -200,19 +213,17 @@ impl Raft {
         }
     }
 
-    /// What is committed according to a leader's message, and when that was true.
-    fn commit_report(&self, append: &AppendMessage) -> Option<CommitReport> {
-        let received = self.now();
-        let quorum_age = append.quorum_age?;
-        Some(CommitReport {
-            committed: append.request.leader_commit.map(|id| Index::new(id.index)),
-            as_of: received.saturating_sub(quorum_age),
-        })
-    }
-
-    fn update_freshness(&self, report: CommitReport) {
-        let freshness = &self.inner.leader.freshness;
-        freshness.record_leader_commit(report, self.status().applied);
+    fn update_freshness(&self, confirmation: Confirmation) {
+        let leader = &self.inner.leader;
+        if confirmation.stamp.process != leader.process {
+            return;
+        }
+        let report = CommitReport {
+            committed: Some(confirmation.committed),
+            as_of: confirmation.stamp.at,
+        };
+        let applied = self.status().applied;
+        leader.freshness.record_leader_commit(report, applied);
     }
 
     /// The vote whose lease this node enforces although openraft does not: this node presumed its

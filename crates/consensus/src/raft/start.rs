@@ -102,7 +102,10 @@ impl Raft {
                 machine,
                 followers,
                 memberships: MembershipCache::new(addresses),
-                leader: LeaderContact::default(),
+                leader: LeaderContact {
+                    process: context.os.random.next_u64(),
+                    ..LeaderContact::default()
+                },
                 gate: ProposalGate::default(),
                 confirmations: ReadBarriers::default(),
                 read_index_requests: ReadBarriers::default(),

@@ -136,7 +136,7 @@ impl RetentionTask {
         self.save_clock().await?;
         self.warn_if_late();
         let own_limits = self.own_limits();
-        self.consensus.disks.set_history_limits(own_limits);
+        self.consensus.poller.set_history_limits(own_limits);
 
         let raft = &self.consensus.raft;
         let status = raft.status();

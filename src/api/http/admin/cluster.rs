@@ -173,7 +173,6 @@ pub(crate) async fn ok_to_stop(
     if let Some(verdict) = forward::get_from_leader(&app, context.to_forward(Bytes::new())).await {
         return Ok(Served::Forwarded(verdict));
     }
-    let _permits = forward::charge_member_connections(&app, &context.budget)?;
     let planned = app
         .store
         .cluster()

@@ -17,6 +17,8 @@ const IN_FLIGHT_GRACE: Duration = Duration::from_millis(100);
 /// What this node knows about the leader that it follows.
 #[derive(Default)]
 pub(crate) struct LeaderContact {
+    /// Marks the stamps of this process.
+    pub(crate) process: u64,
     /// Whether this node may campaign itself.
     pub(crate) can_campaign: AtomicBool,
     pub(crate) heartbeats: HeartbeatStats,
@@ -28,9 +30,8 @@ pub(crate) struct LeaderContact {
 
 /// How new this follower's state is, from the leader's messages.
 ///
-/// A message has the leader's commit index, and the time since a majority responded to that leader.
-/// Once this node has applied that index, its state was the newest one at that time. The figure
-/// does not contain the time that the message travelled: clocks of two nodes are never compared.
+/// A message has a commit index, and a time at which it was the newest one (`followers::stamps`).
+/// Once this node has applied that index, its state is at most as old as that time.
 #[derive(Default)]
 pub(crate) struct Freshness(Mutex<CommitReports>);
 

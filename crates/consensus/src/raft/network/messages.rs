@@ -8,13 +8,14 @@
 
 use std::time::Duration;
 
-use bitacora_types::{Index, whole_ms};
+use bitacora_types::Index;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use prost::Message;
 
 use super::proto;
 use crate::followers::links::LinkReport;
+use crate::followers::stamps::{Confirmation, ResponseStamp};
 use crate::raft::codec::{
     CodecError, Result, checked_log_id, checked_term, decode_entry, decode_snapshot_meta,
     encode_snapshot_meta, estimated_entry_len, put_entry, take_bytes,
@@ -46,6 +47,24 @@ impl From<LogId> for proto::LogId {
     }
 }
 
+impl From<ResponseStamp> for proto::Stamp {
+    fn from(stamp: ResponseStamp) -> Self {
+        Self {
+            process: stamp.process,
+            at_us: u64::try_from(stamp.at.as_micros()).unwrap_or_default(),
+        }
+    }
+}
+
+impl From<proto::Stamp> for ResponseStamp {
+    fn from(stamp: proto::Stamp) -> Self {
+        Self {
+            process: stamp.process,
+            at: Duration::from_micros(stamp.at_us),
+        }
+    }
+}
+
 fn required_vote(vote: Option<proto::Vote>) -> Result<Vote> {
     checked_vote(vote.ok_or(CodecError::Missing("vote"))?)
 }
@@ -68,8 +87,7 @@ fn optional_log_id(id: Option<proto::LogId>) -> Result<Option<LogId>> {
 /// Entries or a heartbeat, as a follower receives it.
 pub(crate) struct AppendMessage {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
-    /// Time since a majority responded to the leader, if one has responded in its term.
-    pub(crate) quorum_age: Option<Duration>,
+    pub(crate) confirmation: Option<Confirmation>,
 }
 
 impl AppendMessage {
@@ -80,17 +98,21 @@ impl AppendMessage {
     }
 }
 
-/// Entries or a heartbeat. `quorum_age`: time since a majority responded to the sender.
+/// Entries or a heartbeat.
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<TypeConfig>,
-    quorum_age: Option<Duration>,
+    confirmation: Option<Confirmation>,
 ) -> Bytes {
+    let confirmation = confirmation.map(|confirmation| proto::Confirmation {
+        stamp: confirmation.stamp.into(),
+        committed: confirmation.committed.get(),
+    });
     encode(&proto::AppendRequest {
         vote: Some(request.vote.into()),
         previous: request.prev_log_id.map(Into::into),
         committed: request.leader_commit.map(Into::into),
-        quorum_age_ms: quorum_age.map(whole_ms),
         entries: encode_entries(&request.entries),
+        confirmation,
     })
 }
 
@@ -103,9 +125,13 @@ pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendMessage> {
         entries: decode_entries(prev_log_id, message.entries)?,
         leader_commit: optional_log_id(message.committed)?,
     };
+    let confirmation = message.confirmation.map(|confirmation| Confirmation {
+        stamp: confirmation.stamp.into(),
+        committed: Index::new(confirmation.committed),
+    });
     Ok(AppendMessage {
         request,
-        quorum_age: message.quorum_age_ms.map(Duration::from_millis),
+        confirmation,
     })
 }
 
@@ -157,9 +183,20 @@ pub(crate) enum AppendResponse {
     HigherVote(Vote),
 }
 
-pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
-    let mut message = proto::AppendResponse::default();
-    match *response {
+/// An [`AppendResponse`] as it is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StampedResponse {
+    pub(crate) response: AppendResponse,
+    /// `None` unless the sender has accepted the leader.
+    pub(crate) stamp: Option<ResponseStamp>,
+}
+
+pub(crate) fn encode_append_response(stamped: &StampedResponse) -> Bytes {
+    let mut message = proto::AppendResponse {
+        stamp: stamped.stamp.map(Into::into),
+        ..proto::AppendResponse::default()
+    };
+    match stamped.response {
         AppendResponse::Success => message.is_durable = Some(true),
         AppendResponse::Conflict => message.is_durable = Some(false),
         AppendResponse::HigherVote(vote) => message.higher_vote = Some(vote.into()),
@@ -167,18 +204,22 @@ pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
     encode(&message)
 }
 
-pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
+pub(crate) fn decode_append_response(bytes: Bytes) -> Result<StampedResponse> {
     let message = proto::AppendResponse::decode(bytes)?;
-    Ok(match message.is_durable {
+    let response = match message.is_durable {
         Some(true) => AppendResponse::Success,
         Some(false) => AppendResponse::Conflict,
         None => AppendResponse::HigherVote(required_vote(message.higher_vote)?),
+    };
+    Ok(StampedResponse {
+        response,
+        stamp: message.stamp.map(Into::into),
     })
 }
 
 /// Two concatenated protobuf messages are one message with the fields of both. So the leader
 /// decodes the same bytes with [`decode_append_response`] and with [`decode_link_report`].
-pub(crate) fn encode_heartbeat_response(response: &AppendResponse, report: LinkReport) -> Bytes {
+pub(crate) fn encode_heartbeat_response(response: &StampedResponse, report: LinkReport) -> Bytes {
     let report = encode(&proto::LinkReport {
         progress: report.progress,
         cannot_call_leader: report.cannot_call_leader,

@@ -158,19 +158,21 @@ impl PeerClient {
         transport.call(&self.url(), sealed, timeout)
     }
 
-    fn encode(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Bytes {
-        let term = term_of(&request.vote);
-        // Until a leader has committed an entry of its own term, it does not know everything that
-        // is committed. Its messages must not make a follower look up to date.
-        let has_committed_in_term = request
-            .leader_commit
-            .is_some_and(|id| id.leader_id.term == term.get());
-        let quorum_age = if has_committed_in_term {
-            self.shared.followers.time_since_quorum_contact(term, now)
-        } else {
-            None
-        };
-        messages::encode_append(request, quorum_age)
+    fn encode(&self, request: &AppendEntriesRequest<TypeConfig>) -> Bytes {
+        let followers = &self.shared.followers;
+        let confirmation = followers.confirmation(self.target, term_of(&request.vote));
+        messages::encode_append(request, confirmation)
+    }
+
+    /// Decodes the response to entries or a heartbeat, and keeps its stamp.
+    fn decode(&self, reply: Result<Bytes, PeerError>) -> Result<AppendResponse, PeerError> {
+        let stamped = decode_response(reply, messages::decode_append_response)?;
+        if let Some(stamp) = stamped.stamp {
+            let now = self.now();
+            let links = &self.shared.followers.links;
+            links.with(self.target, |link| link.stamps.record(stamp, now));
+        }
+        Ok(stamped.response)
     }
 
     /// Sends entries, and pauses afterwards if the follower is catching up (`pacing`).
@@ -199,13 +201,13 @@ impl PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         let sent = self.now();
-        let body = self.encode(&request, sent);
+        let body = self.encode(&request);
         let span = self.span(&request, sent);
         let has_entries = !request.entries.is_empty();
         let reply = self.transfer(&span, Rpc::Append, body, has_entries).await;
         let now = self.now();
 
-        let decoded = decode_response(reply, messages::decode_append_response);
+        let decoded = self.decode(reply);
         let result = match &decoded {
             Ok(response) => ack_result_from_response(response),
             Err(error) => ack_result_from_error(error),
@@ -349,9 +351,9 @@ impl PeerClient {
             context.metrics.raft.heartbeat_send_delays.increment();
         }
 
-        let reply = self.send_heartbeat(&self.encode(&request, sent)).await;
+        let reply = self.send_heartbeat(&self.encode(&request)).await;
         let now = self.now();
-        let response = decode_response(reply, messages::decode_append_response);
+        let response = self.decode(reply);
         let peer = Peer {
             node: self.target,
             name: &self.name,

@@ -32,13 +32,28 @@ pub(super) struct AppendRequest {
     pub previous: Option<LogId>,
     #[prost(message, optional, tag = "3")]
     pub committed: Option<LogId>,
-    /// Time since a majority responded to the leader, if one has in its term.
-    #[prost(uint64, optional, tag = "4")]
-    pub quorum_age_ms: Option<u64>,
     /// Each is a little-endian `u32` length and an entry as in the log. A repeated field of empty
     /// entries would take 16 times its size in memory.
     #[prost(bytes = "bytes", tag = "5")]
     pub entries: Bytes,
+    #[prost(message, optional, tag = "6")]
+    pub confirmation: Option<Confirmation>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Stamp {
+    #[prost(fixed64, tag = "1")]
+    pub process: u64,
+    #[prost(uint64, tag = "2")]
+    pub at_us: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Confirmation {
+    #[prost(message, required, tag = "1")]
+    pub stamp: Stamp,
+    #[prost(uint64, tag = "2")]
+    pub committed: u64,
 }
 
 /// Has one of its first two fields, so that an empty body acknowledges nothing.
@@ -49,6 +64,8 @@ pub(super) struct AppendResponse {
     pub is_durable: Option<bool>,
     #[prost(message, optional, tag = "2")]
     pub higher_vote: Option<Vote>,
+    #[prost(message, optional, tag = "5")]
+    pub stamp: Option<Stamp>,
 }
 
 /// Follows the fields of [`AppendResponse`] in the response to a heartbeat, and shares its tags.

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use bitacora_os::lock;
 use bitacora_state::command::Format;
 use bitacora_tasks::Tasks;
-use bitacora_types::{Index, TimelineId};
+use bitacora_types::{Index, Term, TimelineId};
 use bitacora_wal::{Slot, WalError};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -226,6 +226,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.followers.record_vote(Term::new(vote.leader_id.term));
         // A vote that only confirms that the candidate has won is no new promise. A crash may lose
         // it, so it does not wait for the disk.
         let uncommitted = Vote {
@@ -252,6 +253,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let Some(committed) = committed else {
             return Ok(());
         };
+        self.followers.record_committed(position(committed));
         // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
         let ignore: bitacora_wal::Callback = Box::new(|_| ());
         let hint = commit_hint::encode(committed, &self.followers.last_acked_entries());

@@ -1,4 +1,4 @@
-//! The wall clocks that a leader and its followers exchange with each poll of the disk space.
+//! The wall clocks that a leader and its followers exchange with each poll.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bitacora_os::lock;
 use bitacora_types::whole_ms;
 use tokio::time::{Instant, sleep};
 
-use super::{DiskSpaceMonitor, PEER_POLL_INTERVAL, POLL_INTERVAL};
+use super::{Poller, ROUND_INTERVAL};
 use crate::followers::{ClockSkew, LeaderClock};
 use crate::status::{Member, Role, Status};
 
@@ -19,7 +19,7 @@ pub(super) struct PolledClock {
     pub(super) received: Duration,
 }
 
-impl DiskSpaceMonitor {
+impl Poller {
     /// The voters' wall clocks that this leader knows, in milliseconds since 1970.
     pub fn voter_clocks(&self, status: &Status) -> Vec<u64> {
         let context = self.raft.context();
@@ -44,7 +44,7 @@ impl DiskSpaceMonitor {
     /// After a start, this waits for the first poll of the leader. Without a leader or a poll, the
     /// clock is trusted.
     pub async fn clock_skew(&self) -> Option<ClockSkew> {
-        let deadline = Instant::now() + 2 * PEER_POLL_INTERVAL;
+        let deadline = Instant::now() + 2 * ROUND_INTERVAL;
         loop {
             let status = self.raft.status();
             if let Some(clock) = self.known_leader_clock(&status) {
@@ -53,7 +53,7 @@ impl DiskSpaceMonitor {
             if status.leader.is_none() || Instant::now() >= deadline {
                 return None;
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(ROUND_INTERVAL / 5).await;
         }
     }
 
@@ -63,7 +63,7 @@ impl DiskSpaceMonitor {
         if status.role == Role::Leader && self.voter_clocks(status).len() >= status.quorum {
             return Some(self.leader_clock(status));
         }
-        let PolledClock { clock, received } = (*lock(&self.polled_clock))?;
+        let PolledClock { clock, received } = (*lock(&self.inner.polled_clock))?;
         let now = self.raft.context().os.clock.monotonic();
         let elapsed = now.saturating_sub(received);
         Some(LeaderClock {
