@@ -17,8 +17,8 @@ use bitacora_state::command::txn::{
 };
 use bitacora_state::command::{
     Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, Maker, NewToken,
-    Precondition, Principal, Proposal, Retention, SparedCutoffs, TokenChange, TokenExpiry, Typing,
-    UnsupportedFormat, decode_proposal, encode_proposal,
+    Precondition, Principal, Proposal, Retention, SparedCutoffs, Timing, TokenChange, TokenExpiry,
+    Typing, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -213,6 +213,7 @@ fn golden_commands() -> Vec<(&'static str, Proposal)> {
     let once = Command::Idempotent {
         id: "pago-1".parse().unwrap(),
         command,
+        timing: None,
     };
     vec![
         ("proposal-put-ttl.bin", proposal(put_with_ttl)),
@@ -228,6 +229,7 @@ fn golden_commands() -> Vec<(&'static str, Proposal)> {
             "proposal-cancel.bin",
             proposal(Command::Cancel {
                 id: "pago-2".parse().unwrap(),
+                timing: None,
             }),
         ),
     ]
@@ -501,6 +503,7 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         .chain([golden_json_keys()])
         .chain(golden_key_history())
         .chain(golden_suspensions())
+        .chain(golden_timings())
 }
 
 /// Format 15.
@@ -536,6 +539,31 @@ fn golden_suspensions() -> [(&'static str, Proposal); 2] {
             "proposal-resume-token.bin",
             proposal(Command::Token(TokenChange::Resume { id })),
         ),
+    ]
+}
+
+/// Format 16.
+fn golden_timings() -> [(&'static str, Proposal); 2] {
+    let timing = Timing {
+        term: Term::new(3),
+        term_ms: 60_000,
+        age_ms: None,
+    };
+    let retry = Command::Idempotent {
+        id: "pago-3".parse().unwrap(),
+        command: Box::new(put(Precondition::None).command),
+        timing: Some(Timing {
+            age_ms: Some(2500),
+            ..timing
+        }),
+    };
+    let cancel = Command::Cancel {
+        id: "pago-4".parse().unwrap(),
+        timing: Some(timing),
+    };
+    [
+        ("proposal-timed-once.bin", proposal(retry)),
+        ("proposal-timed-cancel.bin", proposal(cancel)),
     ]
 }
 
@@ -575,7 +603,9 @@ fn snapshots_match_the_golden_files() {
     let empty = State::new();
     let declared = state_after(golden_declarations().into_iter());
     let retained = state_after([golden_retention()].into_iter());
+    let timed = state_after(golden_timings().into_iter());
     let cases = [
+        ("snapshot-timed.bin", &timed, &b""[..]),
         ("snapshot-retention.bin", &retained, &b""[..]),
         ("snapshot.bin", &full, b"extra"),
         ("snapshot-empty.bin", &empty, b""),

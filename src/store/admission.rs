@@ -156,7 +156,7 @@ fn may_return_values(command: &Command) -> bool {
 /// The work of applying a command. A repeated write copies the results of the first one.
 fn write_cost(state: &StateView, principal: Option<&Principal>, command: &Command) -> u64 {
     let first = match command {
-        Command::Idempotent { id, .. } | Command::Cancel { id } => {
+        Command::Idempotent { id, .. } | Command::Cancel { id, .. } => {
             state.find_write(Owner::from(principal), id)
         }
         _ => None,

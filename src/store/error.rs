@@ -19,13 +19,6 @@ use bitacora_types::{Index, JsonError, Key, LeaseId, NodeName, PrincipalName, To
 
 use super::{DiskSpace, Receipt};
 
-/// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
-/// gives the same one. Any other response says nothing about an earlier attempt, so a
-/// refusal before the log needs a status such as 503.
-pub const fn is_definitive_status(status: u16) -> bool {
-    matches!(status, 200..300 | 404 | 409 | 412 | 422)
-}
-
 /// What to do after an unknown outcome, if the write has no `Idempotency-Key`.
 pub const UNKNOWN_OUTCOME_ADVICE: &str = "Read the key before you send the write again. The write \
                                           may still be applied later. Only a write that already \
@@ -93,6 +86,12 @@ pub enum StoreError {
          write, and the same one only to send a write again unchanged"
     )]
     WriteIdConflict,
+    #[error(
+        "an earlier attempt of this write may have been applied: since the first one, the cluster \
+         has evicted idempotency keys or was restored. This request has not applied it. Read its \
+         keys or the log to find out"
+    )]
+    WriteIdEvicted,
     #[error("the write was cancelled before it arrived. Nothing was written, and nothing will be")]
     WriteCancelled,
     #[error("this node is shutting down; send the request to another node")]
@@ -412,6 +411,9 @@ impl StoreError {
             Self::NoSuchToken(_) => not_applied(ErrorCode::TokenNotFound),
             Self::DeclaredToken(_) | Self::RotatedToken(_) => not_applied(ErrorCode::ChangeRefused),
             Self::WriteIdConflict => not_applied(ErrorCode::IdempotencyKeyReused),
+            Self::WriteIdEvicted => {
+                Classification::new(ErrorCode::IdempotencyKeyEvicted, WriteOutcome::Unknown)
+            }
             Self::WriteCancelled => not_applied(ErrorCode::WriteCancelled),
             Self::Damaged(_) => retry_after_ms(ErrorCode::DataDamaged, 1000),
             Self::Lagging { .. }

@@ -26,6 +26,7 @@ mod tokens;
 mod undo;
 pub(crate) mod valid_json;
 mod write;
+mod write_age;
 mod writers;
 
 use std::sync::atomic::AtomicBool;
@@ -48,7 +49,7 @@ pub use self::blocking::{STREAM_READ_TIMEOUT, into_batches};
 pub use self::credentials::{Credentials, TokenLookup};
 pub use self::error::{
     DiskShortage, ErrorCode, LeaseConflict, StoreError, UNKNOWN_OUTCOME_ADVICE, UndoError,
-    WriteOutcome, is_definitive_status,
+    WriteOutcome,
 };
 pub use self::leases::LeaseReport;
 pub use self::locks::lock_key_range;
@@ -63,6 +64,7 @@ pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;
 pub use self::undo::{Revert, Undo};
 pub use self::write::{Acks, WriteOptions, rejection_error};
+pub use self::write_age::FirstAttempt;
 pub use bitacora_backups::{Backup, BackupStatus, CORRUPT_BACKUP_ADVICE, Content, verify_chunks};
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
@@ -78,6 +80,7 @@ pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};
 
 use self::leases::LeaseDeadlines;
 use self::subscriptions::Registry;
+use self::write_age::TermStart;
 use self::writers::Writers;
 
 /// What a node offers to clients. Clones share one store.
@@ -104,6 +107,7 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
+    term_start: Mutex<TermStart>,
     /// Lets only one large preload run at a time. Its memory is not known in advance, because it
     /// may delete the whole index from a copy of the state.
     large_preload: Mutex<()>,
@@ -168,6 +172,7 @@ impl Store {
             me,
             leases: Arc::default(),
             subscriptions: Mutex::default(),
+            term_start: Mutex::default(),
         };
         Self {
             inner: Arc::new(inner),

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::error::{DiskShortage, StoreError};
 use super::receipt::{Receipt, VoterAck};
-use super::{OutcomeCapture, ReadError, SpaceLevel, Store};
+use super::{FirstAttempt, OutcomeCapture, ReadError, SpaceLevel, Store};
 
 /// When the state is full, keys with a lease may exceed its limit by the limit divided by this.
 /// Clients need locks and leases to free space.
@@ -50,6 +50,8 @@ pub struct WriteOptions {
     pub acks: Option<Acks>,
     /// A member that must also have it on disk. It may be a learner.
     pub durable_on: Option<RaftId>,
+    /// `None` unless an earlier attempt with the same id may have been applied.
+    pub first_attempt: Option<FirstAttempt>,
     /// The trace context of the request.
     pub trace: Option<TraceContext>,
     pub deadline: Instant,
@@ -63,6 +65,7 @@ pub fn rejection_error(outcome: &Outcome) -> Option<StoreError> {
         }
         Outcome::TxnFailed(reason) => Some(StoreError::TxnFailed(reason.clone())),
         Outcome::WriteIdConflict => Some(StoreError::WriteIdConflict),
+        Outcome::WriteIdEvicted => Some(StoreError::WriteIdEvicted),
         Outcome::Cancelled => Some(StoreError::WriteCancelled),
         Outcome::Denied(reason) => Some(StoreError::PermissionDenied(reason.clone())),
         _ => None,
@@ -148,7 +151,7 @@ impl Store {
         let proposal = self.build_proposal(
             options.principal.clone(),
             options.annotation.clone(),
-            command.clone(),
+            self.with_timing(command.clone(), options.first_attempt),
         );
         let raft = &self.inner.consensus.raft;
         let waits_for_acks = required_acks > 0 || options.durable_on.is_some();

@@ -2,12 +2,13 @@
 
 use serde_json::{Value as Json, json};
 
+use crate::fixtures::backup::path;
 use crate::fixtures::retries::with_id;
 use crate::support;
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
-use support::http::{DEFAULT_TIMEOUT, get, post, put};
+use support::http::{DEFAULT_TIMEOUT, Request, get, post, put};
 use support::process::command;
-use support::{BITACORA, eventually};
+use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 /// Waits until the leader reports that these nodes have the write `w` on disk, and no others.
 fn wait_until_durable_on(cluster: &Cluster, leader: usize, durable: &[usize]) {
@@ -175,4 +176,60 @@ fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
             .send(&with_id(put("/v1/kv/a", "1"), wrong))
             .expect_status(400);
     }
+}
+
+fn with_age(request: Request, age_ms: u64) -> Request {
+    request.header("Bitacora-Write-Age-Ms", age_ms.to_string())
+}
+
+/// A restore loses idempotency keys as 100,000 writes do, but faster.
+#[test]
+fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_denied() {
+    const HOUR_MS: u64 = 3_600_000;
+    let pay = |id: &str| with_id(post("/v1/kv/paid?op=add", "30"), id);
+    let cancel = |id: &str| post(format!("/v1/writes/{id}/cancel"), "");
+    let old = Cluster::start(1, &[]);
+    let node = &old.nodes[0];
+    node.send(&with_age(pay("saved"), HOUR_MS))
+        .expect_status(200);
+    let certain = node.send(&cancel("unsent")).expect_status(200);
+    assert_eq!(certain.field("certain_within_ms"), json!(null));
+    node.send(&with_age(put("/v1/kv/a", "1"), 1))
+        .expect_status(400);
+    node.send(&pay("bad").header("Bitacora-Write-Age-Ms", "1s"))
+        .expect_status(400);
+    let file = old.path().join("backup");
+    node.shell(&format!("bitacora backup {}", path(&file)), 0);
+    node.send(&pay("lost")).expect_status(200);
+
+    let cluster = Cluster::start(3, &["--restore-from", path(&file)]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    // The second round finds the cancellation of the first.
+    for node in [follower, leader, follower] {
+        for request in [pay("lost"), get("/v1/writes/lost"), cancel("lost")] {
+            let unknown = node.send(&with_age(request, HOUR_MS)).expect_status(410);
+            assert_eq!(unknown.code(), "idempotency_key_evicted");
+            assert_eq!(unknown.outcome(), "unknown");
+        }
+        let saved = node
+            .send(&with_age(pay("saved"), HOUR_MS))
+            .expect_status(200);
+        assert_eq!(saved.field("duplicate"), json!(true));
+        node.send(&with_age(get("/v1/writes/saved"), HOUR_MS))
+            .expect_status(200);
+    }
+    assert_eq!(follower.send(&pay("lost")).code(), "write_cancelled");
+    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "30");
+
+    eventually("a young write is certain", WAIT_TIMEOUT, || {
+        let cancelled = follower.send(&cancel("lost")).expect_status(200);
+        let within_ms = cancelled.field("certain_within_ms").as_u64().unwrap();
+        assert!(within_ms < HOUR_MS, "{cancelled}");
+        (within_ms > 3000).then_some(())
+    });
+    eventually("its retry is applied", WAIT_TIMEOUT, || {
+        (follower.send(&with_age(pay("young"), 0)).status == 200).then_some(())
+    });
+    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "60");
 }

@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -17,13 +17,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::credentials::{Credentials, classify_tls_error, describe_tls_error, env_var};
-use crate::error::{
-    Error, RequestKind, TransportError, infer_outcome, is_denied, is_status_from_log,
-};
+use crate::error::{Error, RequestKind, TransportError, is_denied};
 use crate::hedge;
 use crate::node_url::{HTTPS, normalize_url, normalize_urls};
 use crate::request::Request;
-use bitacora_api_types::{Cluster, ClusterMember, ClusterView, Heartbeat, Outcome, Problem};
+use bitacora_api_types::{
+    Cluster, ClusterMember, ClusterView, ErrorCode, Heartbeat, Outcome, Problem, settles_write,
+};
 
 /// The nodes that `bitacora up` starts by default.
 pub const LOCAL_NODES: &str = "127.0.0.1:5000,127.0.0.1:5001,127.0.0.1:5002";
@@ -95,19 +95,27 @@ impl RawResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// The problem document. Without one, it has only the status.
+    fn problem(&self) -> Problem {
+        Problem {
+            status: self.status,
+            ..serde_json::from_slice(&self.body).unwrap_or_default()
+        }
+    }
+
     /// The outcome of a write, if this is an error.
     fn outcome(&self) -> Outcome {
-        // Without a problem document, the status alone decides.
-        let problem = serde_json::from_slice::<Problem>(&self.body).unwrap_or_default();
-        infer_outcome(&Problem {
-            status: self.status,
-            ..problem
-        })
+        self.problem().attempt_outcome()
     }
 
     /// Whether this response to a write holds for all attempts with the same `Idempotency-Key`.
     fn is_conclusive(&self) -> bool {
-        is_status_from_log(self.status) || self.outcome() == Outcome::Applied
+        (200..300).contains(&self.status) || settles_write(self.status, self.problem().outcome)
+    }
+
+    /// Whether a later attempt of the write would get this error too.
+    fn is_permanent(&self) -> bool {
+        is_denied(self.status) || self.problem().code == ErrorCode::IdempotencyKeyEvicted
     }
 }
 
@@ -368,17 +376,20 @@ impl Client {
             .header("Idempotency-Key", Some(format!("{id:032x}")));
 
         let in_doubt = AttemptsInDoubt::default();
+        let started = Stopwatch::start();
         let try_node = async |url: String| {
+            let age_ms = in_doubt.first().map(|_| started.elapsed().as_millis());
+            let request = request.clone().header("Bitacora-Write-Age-Ms", age_ms);
             in_doubt.start(&url);
-            let result = self.fetch(request, url.clone(), deadline).await;
+            let result = self.fetch(&request, url.clone(), deadline).await;
             in_doubt.finish(url, &result);
             result
         };
         loop {
             let is_final = |reply: &RawResponse| reply.is_conclusive() || is_denied(reply.status);
             let result = hedge::first_good_response(&self.urls, deadline, try_node, is_final).await;
-            let was_denied = matches!(&result, Ok((_, reply)) if is_denied(reply.status));
-            let is_last_round = was_denied || Instant::now() + WRITE_RETRY_DELAY >= deadline;
+            let is_permanent = matches!(&result, Ok((_, reply)) if reply.is_permanent());
+            let is_last_round = is_permanent || Instant::now() + WRITE_RETRY_DELAY >= deadline;
 
             match (result, in_doubt.first()) {
                 (Ok((url, reply)), _) if reply.is_conclusive() => return Ok((url, reply)),
@@ -703,6 +714,31 @@ impl AttemptsInDoubt {
     }
 }
 
+/// Measures the age of a write, and errs towards the longer one: the monotonic clock may stop while
+/// the machine is suspended, and the wall clock may be set back.
+struct Stopwatch {
+    monotonic: Instant,
+    wall: SystemTime,
+}
+
+impl Stopwatch {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this package does not depend on `bitacora_os`"
+    )]
+    fn start() -> Self {
+        Self {
+            monotonic: Instant::now(),
+            wall: SystemTime::now(),
+        }
+    }
+
+    fn elapsed(&self) -> Duration {
+        let by_wall = self.wall.elapsed().unwrap_or_default();
+        self.monotonic.elapsed().max(by_wall)
+    }
+}
+
 /// A new value for the `Idempotency-Key` of a write.
 fn random_write_id() -> Result<u128, Error> {
     let mut bytes = [0_u8; 16];
@@ -878,7 +914,9 @@ mod tests {
 
     use axum::Router;
     use axum::http::StatusCode;
+    use axum::response::IntoResponse;
     use axum::routing::get;
+    use serde_json::Value as Json;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -985,6 +1023,67 @@ mod tests {
             *lock(&requests),
             [Some(HeaderValue::from_static("Bearer bita_0"))]
         );
+    }
+
+    /// A response of the table of cases.
+    fn table_response(response: &Json) -> axum::response::Response {
+        let status = StatusCode::from_u16(response["status"].as_u64().unwrap().try_into().unwrap());
+        let Some(body) = response.get("problem").or(response.get("receipt")) else {
+            return (status.unwrap(), "<html>").into_response();
+        };
+        let headers = [
+            ("bitacora-node", "node1"),
+            ("content-type", "application/problem+json"),
+        ];
+        (status.unwrap(), headers, body.to_string()).into_response()
+    }
+
+    /// The outcome of a write whose attempts get these responses, and which of them named an age.
+    async fn write_with_responses(responses: Vec<Json>) -> (Outcome, Vec<bool>) {
+        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([url(&node)], TIMEOUT_MAX).unwrap();
+        let have_ages = Arc::new(Mutex::new(Vec::new()));
+        let seen = have_ages.clone();
+        let respond = move |headers: HeaderMap| async move {
+            let mut seen = lock(&seen);
+            let response = table_response(&responses[seen.len()]);
+            seen.push(headers.contains_key("bitacora-write-age-ms"));
+            response
+        };
+        let node = axum::serve(node, Router::new().fallback(respond));
+        let put = Request::new(Method::PUT, "/v1/kv/k");
+        let result = tokio::select! {
+            result = client.send(&put) => result,
+            _ = async { node.await } => panic!("the node ended"),
+        };
+        let outcome = result.map_or_else(|error| error.outcome(), |_| Outcome::Applied);
+        let have_ages = lock(&have_ages).clone();
+        (outcome, have_ages)
+    }
+
+    #[tokio::test]
+    async fn a_write_has_the_outcomes_of_the_shared_cases() {
+        let table = include_str!("../../../tests/data/write-outcome-cases.json");
+        let table: Json = serde_json::from_str(table).unwrap();
+        for case in table["cases"].as_array().unwrap() {
+            for (column, mut responses) in [
+                ("alone", vec![]),
+                ("after_doubt", vec![table["doubt"].clone()]),
+            ] {
+                responses.push(case["response"].clone());
+                let attempts = responses.len();
+                responses.push(table["end"].clone());
+                let (outcome, have_ages) = write_with_responses(responses).await;
+                assert_eq!(outcome.as_str(), case[column], "{column}: {case}");
+                assert!(
+                    !have_ages[0] && !have_ages[1..].contains(&false),
+                    "{column}: {case}"
+                );
+                if case["ends_retries"] == true {
+                    assert_eq!(have_ages.len(), attempts, "{column}: {case}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl Error {
             }
             | Self::Unreachable { .. }
             | Self::NotSent(_) => Outcome::NotApplied,
-            Self::Refused { problem, .. } => infer_outcome(problem),
+            Self::Refused { problem, .. } => problem.attempt_outcome(),
             Self::ConnectionLost { .. } | Self::InvalidResponse { .. } | Self::LockLost(_) => {
                 Outcome::Unknown
             }
@@ -181,26 +181,9 @@ impl Error {
     }
 }
 
-/// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
-/// gives the same one. Any other response proves nothing about an earlier attempt.
-pub(crate) const fn is_status_from_log(status: u16) -> bool {
-    matches!(status, 200..300 | 404 | 409 | 412 | 422)
-}
-
 /// Whether the token is missing or does not allow the request. Another node would say the same.
 pub(crate) const fn is_denied(status: u16) -> bool {
     matches!(status, 401 | 403)
-}
-
-/// The outcome that the server reported. Without one, a status from 400 to 499 proves that nothing
-/// happened.
-pub(crate) fn infer_outcome(problem: &Problem) -> Outcome {
-    let is_refused = (400..500).contains(&problem.status);
-    problem.outcome.unwrap_or(if is_refused {
-        Outcome::NotApplied
-    } else {
-        Outcome::Unknown
-    })
 }
 
 /// Groups the node URLs by the cause of their failure. Returns the comma-separated URLs of each
@@ -247,7 +230,11 @@ fn format_refused(url: &str, problem: &Problem, kind: RequestKind) -> String {
         lines.push(format!("try again after {ms} ms"));
     }
     if kind != RequestKind::Read && problem.code != ErrorCode::KeyNotFound {
-        lines.push(match infer_outcome(problem) {
+        lines.push(match problem.attempt_outcome() {
+            // A look-up of the key would not know more.
+            _ if problem.code == ErrorCode::IdempotencyKeyEvicted => {
+                format_unknown_outcome(url, RequestKind::Write)
+            }
             Outcome::Unknown => format_unknown_outcome(url, kind),
             known => describe_outcome(known, kind),
         });
@@ -466,6 +453,16 @@ mod tests {
             let command = format!("`curl {URL}{path}`, with the URL of any node,");
             assert!(text.contains(&command), "{text}");
         }
+    }
+
+    #[test]
+    fn a_write_whose_key_may_be_evicted_is_not_looked_up() {
+        let kind = RequestKind::WriteWithId(0xab);
+        let text = refused(410, "idempotency_key_evicted", Some("unknown"), kind).to_string();
+        assert!(
+            text.ends_with("`bitacora log` or a read shows it"),
+            "{text}"
+        );
     }
 
     #[test]

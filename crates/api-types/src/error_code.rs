@@ -47,6 +47,7 @@ error_codes! {
     DataDamaged = 503 "data_damaged" "The data is damaged on this node's disk";
     DiskFull = 507 "disk_full" "Not enough disk space";
     FaultsDisabled = 403 "faults_disabled" "Fault injection is disabled";
+    IdempotencyKeyEvicted = 410 "idempotency_key_evicted" "The cluster may have forgotten this write";
     IdempotencyKeyReused = 422 "idempotency_key_reused" "The Idempotency-Key belongs to another write";
     Internal = 500 "internal" "Internal error";
     KeyNotFound = 404 "key_not_found" "There is no such key";

@@ -25,6 +25,25 @@ pub struct Problem {
     pub more: Box<Extensions>,
 }
 
+impl Problem {
+    /// The outcome of the attempt that got this error. If it names none, a status from 400 to 499
+    /// proves that nothing happened.
+    pub fn attempt_outcome(&self) -> Outcome {
+        match self.outcome {
+            Some(outcome) => outcome,
+            None if (400..500).contains(&self.status) => Outcome::NotApplied,
+            None => Outcome::Unknown,
+        }
+    }
+}
+
+/// Whether a node's error holds for all attempts of a write with an `Idempotency-Key`, because it
+/// comes from the log. Any other error says nothing about an earlier attempt, so a refusal before
+/// the log needs a status such as 503. `tests/data/write-outcome-cases.json` has the cases.
+pub const fn settles_write(status: u16, outcome: Option<Outcome>) -> bool {
+    matches!(status, 404 | 409 | 412 | 422) || matches!(outcome, Some(Outcome::Applied))
+}
+
 /// An error inside a successful response, for example in a line of a stream.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -116,6 +135,9 @@ pub struct WriteStatus {
     pub state: WriteState,
     pub index: Option<u64>,
     pub term: Option<u64>,
+    /// With `cancelled`, if the cluster may have forgotten writes: this state is certain only if
+    /// the first attempt was sent less than so many milliseconds ago.
+    pub certain_within_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

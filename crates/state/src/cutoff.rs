@@ -171,8 +171,12 @@ impl PendingCutoff {
             principal, command, ..
         } = proposal;
         let is_first_attempt = match command {
-            Command::Idempotent { id, .. } | Command::Cancel { id } => {
+            Command::Idempotent { id, .. } | Command::Cancel { id, .. } => {
+                let is_retry = command
+                    .timing()
+                    .is_some_and(|timing| timing.age_ms.is_some());
                 self.write_ids.insert(id.clone())
+                    && !is_retry
                     && state
                         .find_write(Owner::from(principal.as_ref()), id)
                         .is_none()
@@ -249,6 +253,7 @@ mod tests {
         let cancel = |id: &str| {
             proposal(Command::Cancel {
                 id: id.parse().unwrap(),
+                timing: None,
             })
         };
         for proposal in [
@@ -307,6 +312,7 @@ mod tests {
             (
                 proposal(Command::Cancel {
                     id: "cancelled".parse().unwrap(),
+                    timing: None,
                 }),
                 0,
             ),

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::command::txn::{TxnError, TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
 use crate::owner::Owner;
+use crate::write_clock::WriteClock;
 
 /// Maximum number of recorded writes of all owners together.
 pub const DEDUP_WRITES_MAX: usize = 100_000;
@@ -39,6 +40,8 @@ pub struct WriteRecord {
     pub position: Position,
     /// The wall clock in that entry, in milliseconds since 1970.
     pub wall_unix_ms: u64,
+    /// The time of that entry by the clock of the state, or 0 before format 16.
+    pub clock_ms: u64,
     /// The hash of its command. Another write must not use the same id.
     pub command_hash: u128,
     /// The outcome, encoded.
@@ -122,6 +125,11 @@ impl DedupTable {
         self.len
     }
 
+    /// Whether writes may have been evicted. A table that is full stays full.
+    pub(super) fn is_full(&self) -> bool {
+        self.len >= DEDUP_WRITES_MAX
+    }
+
     /// By owner, and then in the order in which they were applied.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Owner, &WriteId, &WriteRecord)> {
         self.namespaces.iter().flat_map(|(owner, writes)| {
@@ -164,12 +172,17 @@ impl DedupTable {
         })
     }
 
-    /// Enforces the limits.
-    pub(super) fn evict(&mut self, now_unix_ms: u64) {
+    /// Enforces the limits, and tells `clock` which writes are gone.
+    pub(super) fn evict(&mut self, now_unix_ms: u64, clock: &mut WriteClock) {
         while self.len > DEDUP_WRITES_MAX
             && let Some((owner, index)) = self.next_to_evict(now_unix_ms)
+            && let Some((_, record)) = self.remove(owner, index)
         {
-            self.remove(owner, index);
+            if self.namespaces.contains_key(&owner) {
+                clock.note_eviction(owner, record.clock_ms);
+            } else {
+                clock.note_last_eviction(owner, record.clock_ms);
+            }
         }
         while self.long_bytes > LONG_OUTCOMES_MAX_BYTES
             && let Some((owner, index)) = self.next_long_outcome_to_evict()
@@ -322,5 +335,7 @@ pub(super) fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) ->
     let Position { term, index } = record.position;
     let numbers = [owner.0, term.get(), index.get(), record.wall_unix_ms].map(u64::to_le_bytes);
     let hash = record.command_hash.to_le_bytes();
-    xxh3_128(&[numbers.as_flattened(), &hash, id.as_str().as_bytes()].concat())
+    let digest = xxh3_128(&[numbers.as_flattened(), &hash, id.as_str().as_bytes()].concat());
+    // Added, so that a write of an older format keeps its digest.
+    digest.wrapping_add(record.clock_ms.into())
 }

@@ -70,7 +70,7 @@ impl RecordHeader {
             None => Author::Anonymous,
         };
         let write_id = match &proposal.command {
-            Command::Idempotent { id, .. } | Command::Cancel { id } => Some(id.clone()),
+            Command::Idempotent { id, .. } | Command::Cancel { id, .. } => Some(id.clone()),
             _ => None,
         };
         Self {
@@ -93,6 +93,7 @@ impl RecordHeader {
             (_, Outcome::Denied(_)) => Rejected(Rejection::PermissionDenied),
             (_, Outcome::TxnFailed(TxnError::NotJson(_))) => Rejected(Rejection::NotJson),
             (_, Outcome::TxnFailed(_)) => Rejected(Rejection::TxnFailed),
+            (_, Outcome::WriteIdEvicted) => Rejected(Rejection::IdempotencyKeyEvicted),
             (Command::Txn(txn), Outcome::Txn(result)) if is_rejected(txn, result) => {
                 Rejected(Rejection::PreconditionFailed)
             }

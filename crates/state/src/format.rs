@@ -31,6 +31,8 @@ impl Format {
     pub const KEY_HISTORY: Self = Self::TIMELINES;
     /// Adds suspended tokens, and records that a backup has withheld.
     pub const SUSPENSIONS: Self = Self(16);
+    /// The same format adds the timing of a write that has an id.
+    pub const WRITE_TIMINGS: Self = Self::SUSPENSIONS;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::SUSPENSIONS;
 

@@ -29,6 +29,7 @@ use crate::record::KeyChange;
 use crate::tables::Frontier;
 use crate::tokens::Tokens;
 use crate::values::Values;
+use crate::write_clock::WriteClock;
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
@@ -145,6 +146,7 @@ pub struct StateView {
     pub(super) ancestry: Ancestry,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
+    pub(super) write_clock: WriteClock,
     pub(super) leases: Leases,
     pub(super) tokens: Tokens,
 }
@@ -290,6 +292,9 @@ impl StateView {
         if let Some(numbers) = self.key_history_numbers() {
             sum = sum.wrapping_add(xxh3_128(numbers.map(u64::to_le_bytes).as_flattened()));
             sum = sum.wrapping_add(self.values.erasures.digest_sum());
+        }
+        if self.format >= Format::WRITE_TIMINGS {
+            sum = sum.wrapping_add(self.write_clock.digest());
         }
         for lost in self.lost.iter() {
             let bounds = [lost.start.get(), lost.end.get()].map(u64::to_le_bytes);

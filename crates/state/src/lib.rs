@@ -51,6 +51,7 @@ mod txn;
 mod values;
 mod view;
 mod visibility;
+mod write_clock;
 
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::cutoff::PendingCutoff;

@@ -10,7 +10,7 @@ use bitacora_types::{
 use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
 use crate::command::{
-    Command, Expiry, Format, Outcome, Precondition, Proposal, PutValue, command_hash,
+    Command, Expiry, Format, Outcome, Precondition, Proposal, PutValue, Timing, command_hash,
 };
 use crate::entry::EntryContent;
 use crate::kv::{StateView, insert_ascending};
@@ -211,6 +211,7 @@ impl State {
         // Not the newest format, because a later release must repeat this with the same result.
         state.upgrade_format(Format::RESTORES);
         state.compacted_index = at.index;
+        state.write_clock.note_restore();
         let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
         state.changes.finish_event(header);
         state.changes.changes_end = at.index.next();
@@ -273,6 +274,9 @@ impl State {
     }
 
     fn execute(&mut self, source: ChangeSource, command: &Command) -> Result<Outcome, ReadError> {
+        if let Some(timing) = command.timing() {
+            self.current.advance_write_clock(timing);
+        }
         let outcome = match command {
             Command::Put {
                 key,
@@ -297,8 +301,12 @@ impl State {
                 }
             }
             Command::Txn(txn) => self.execute_txn(source, txn)?,
-            Command::Idempotent { id, command } => self.execute_once(source, id, command)?,
-            Command::Cancel { id } => self.cancel(source, id, command),
+            Command::Idempotent {
+                id,
+                command,
+                timing,
+            } => self.execute_once(source, id, command, *timing)?,
+            Command::Cancel { id, .. } => self.cancel(source, id, command),
             Command::Upgrade { format } => {
                 self.current.upgrade_format(*format);
                 Outcome::Noop
@@ -327,19 +335,27 @@ impl State {
         Ok(outcome)
     }
 
-    /// Executes a command and records its outcome under `id`, unless the id is already known.
+    /// Executes a command and records its outcome under `id`, unless an earlier attempt was or may
+    /// have been applied.
     fn execute_once(
         &mut self,
         source: ChangeSource,
         id: &WriteId,
         command: &Command,
+        timing: Option<Timing>,
     ) -> Result<Outcome, ReadError> {
         let hash = command_hash(command);
-        if let Some(repeated) = self
+        let repeated = self
             .current
             .writes
-            .duplicate_outcome(source.owner, id, hash)
+            .duplicate_outcome(source.owner, id, hash);
+        // A cancellation says nothing about an attempt that was evicted before it.
+        if matches!(repeated, None | Some(Outcome::Cancelled))
+            && self.current.may_lack_attempt(source.owner, timing)
         {
+            return Ok(Outcome::WriteIdEvicted);
+        }
+        if let Some(repeated) = repeated {
             return Ok(repeated);
         }
         let outcome = self.execute(source, command)?;

@@ -174,6 +174,7 @@ names! {
         PermissionDenied = "permission_denied",
         WriteCancelled = "write_cancelled",
         IdempotencyKeyReused = "idempotency_key_reused",
+        IdempotencyKeyEvicted = "idempotency_key_evicted",
         /// A cancellation has come after its write.
         TooLate = "too_late",
     }

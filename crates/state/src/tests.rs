@@ -25,8 +25,8 @@ use crate::command::txn::{
 };
 use crate::command::{
     Annotation, Command, Denied, Expiry, Format, Maker, NewToken, Outcome, Precondition, Principal,
-    Proposal, TokenChange, TokenExpiry, TokenOutcome, Typing, UnsupportedFormat, decode_proposal,
-    encode_proposal,
+    Proposal, Timing, TokenChange, TokenExpiry, TokenOutcome, Typing, UnsupportedFormat,
+    decode_proposal, encode_proposal,
 };
 use crate::snapshot::{Form, encoded_len, in_turn};
 
@@ -997,10 +997,12 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
         proposal(Command::Idempotent {
             id: id.parse().unwrap(),
             command,
+            timing: None,
         })
     };
     let cancel = |id: &str| {
         proposal(Command::Cancel {
+            timing: None,
             id: id.parse().unwrap(),
         })
     };
@@ -1041,6 +1043,7 @@ fn transaction_results_are_evicted_before_their_ids_wr2() {
         proposal(Command::Idempotent {
             id: id.parse().unwrap(),
             command: Box::new(command),
+            timing: None,
         })
     };
     let txn = |op| {
@@ -1174,6 +1177,168 @@ fn an_owner_evicts_only_its_own_write_ids_for_an_hour_wr3() {
     assert!((0..DEDUP_WRITES_MAX + 10).all(|number| !delete("evil", 1, &format!("n{number}"))));
     assert!(delete("bank", 2, "n0") && !delete("evil", 2, "n0"));
     assert!(!delete("evil", 3_600_000, "later") && !delete("bank", 3_600_000, "n0"));
+}
+
+/// A cluster whose writes have timings.
+struct TimedLog {
+    state: State,
+    term: u64,
+    term_ms: u64,
+    wall_unix_ms: u64,
+}
+
+impl TimedLog {
+    fn new() -> Self {
+        Self {
+            state: State::new(),
+            term: 1,
+            term_ms: 0,
+            wall_unix_ms: 0,
+        }
+    }
+
+    const fn timing(&self, age_ms: Option<u64>) -> Timing {
+        Timing {
+            term: Term::new(self.term),
+            term_ms: self.term_ms,
+            age_ms,
+        }
+    }
+
+    fn apply(&mut self, owner: &str, command: Command) -> Outcome {
+        let position = Position {
+            term: Term::new(self.term),
+            index: self.state.current().next_index(),
+        };
+        let proposal = owned_by(owner, self.wall_unix_ms, "", command);
+        self.state.apply(position, Some(proposal)).unwrap()
+    }
+
+    fn write_with(&mut self, owner: &str, id: &str, timing: Option<Timing>) -> Outcome {
+        let write = Command::Idempotent {
+            id: id.parse().unwrap(),
+            command: Box::new(delete("k", Precondition::None).unwrap().command),
+            timing,
+        };
+        self.apply(owner, write)
+    }
+
+    fn write(&mut self, owner: &str, id: &str, age_ms: Option<u64>) -> Outcome {
+        self.write_with(owner, id, Some(self.timing(age_ms)))
+    }
+
+    fn known_for_ms(&self, owner: &str) -> Option<u64> {
+        let owner = Owner::from(&owner.parse::<bitacora_types::PrincipalName>().unwrap());
+        let timing = Some(self.timing(None));
+        self.state.current().writes_known_for_ms(owner, timing)
+    }
+
+    /// Continues from a snapshot, with a new leader.
+    fn restart(&mut self) {
+        let view = self.state.view();
+        let bytes = snapshot_bytes(&view, b"");
+        assert_eq!(
+            bytes.len() as u64,
+            encoded_len(&view, b"", Form::Checkpoint)
+        );
+        (self.state, _) = snapshot::decode(bytes.as_slice(), in_turn).unwrap();
+        self.term += 1;
+        self.term_ms = 0;
+    }
+}
+
+const FIRST_DELETE: Outcome = Outcome::Deleted { previous: None };
+
+#[test]
+fn a_retry_whose_id_may_be_evicted_is_neither_applied_nor_denied_wr4() {
+    let mut log = TimedLog::new();
+    log.term_ms = 500;
+    log.write("quiet", "only", None);
+    log.term_ms = 1000;
+    assert_eq!(log.write("app", "paid", Some(u64::MAX)), FIRST_DELETE);
+    assert_eq!(log.known_for_ms("app"), None);
+
+    log.term_ms = 2000;
+    for number in 1..DEDUP_WRITES_MAX {
+        log.write("app", &format!("n{number}"), None);
+    }
+    log.term_ms = 6000;
+    assert_eq!(log.known_for_ms("app"), Some(5000));
+    assert_eq!(log.known_for_ms("quiet"), Some(6000));
+    assert_eq!(
+        log.write("app", "paid", Some(5000)),
+        Outcome::WriteIdEvicted
+    );
+    let kept = log.write("app", "n1", Some(u64::MAX));
+    assert!(matches!(kept, Outcome::Duplicate { .. }), "{kept:?}");
+
+    // The next leader has led for one second, and its wall clock is a day ahead.
+    log.restart();
+    log.term_ms = 1000;
+    log.wall_unix_ms = 86_400_000;
+    assert_eq!(
+        log.write("app", "paid", Some(6000)),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.write("app", "young", Some(5999)), FIRST_DELETE);
+    // That has evicted the only write of the other owner.
+    assert_eq!(
+        log.write("quiet", "only", Some(6500)),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.known_for_ms("quiet"), Some(6500));
+
+    let cancel = Command::Cancel {
+        id: "paid".parse().unwrap(),
+        timing: Some(log.timing(None)),
+    };
+    assert_eq!(log.apply("app", cancel), Outcome::Cancelled);
+    assert_eq!(
+        log.write("app", "paid", Some(6000)),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.write("app", "paid", None), Outcome::Cancelled);
+}
+
+#[test]
+fn the_ids_that_an_older_format_has_evicted_end_at_the_upgrade_wr4() {
+    let mut log = TimedLog::new();
+    for number in 0..=DEDUP_WRITES_MAX {
+        log.write_with("app", &format!("n{number}"), None);
+    }
+    assert_eq!(log.state.current().format(), Format::OLDEST);
+    log.restart();
+    log.term_ms = 3000;
+    assert_eq!(log.write("app", "n0", Some(3000)), Outcome::WriteIdEvicted);
+    assert_eq!(log.write("app", "young", Some(2999)), FIRST_DELETE);
+}
+
+#[test]
+fn a_restore_may_have_lost_any_earlier_attempt_wr4() {
+    let mut log = TimedLog::new();
+    log.term_ms = 60_000;
+    log.write("app", "saved", None);
+    let restore = Position {
+        term: Term::new(1),
+        index: Index::new(1000),
+    };
+    log.state.start_new_cluster(restore, 0);
+    log.term_ms = 3000;
+    assert_eq!(
+        log.write("app", "lost", Some(3000)),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.write("app", "young", Some(2999)), FIRST_DELETE);
+
+    // A timing from an earlier term is of unknown age, and does not advance the clock.
+    log.term_ms = 1_000_000;
+    let delayed = Some(log.timing(Some(1)));
+    log.restart();
+    assert_eq!(
+        log.write_with("app", "late", delayed),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.known_for_ms("app"), Some(3000));
 }
 
 #[test]
@@ -1716,7 +1881,7 @@ fn a_snapshot_with_a_write_of_an_earlier_term_and_a_later_index_is_refused() {
     let mut state = State::new();
     let id = "a".parse().unwrap();
     state
-        .apply(at(5), Some(proposal(Command::Cancel { id })))
+        .apply(at(5), Some(proposal(Command::Cancel { id, timing: None })))
         .unwrap();
     let mut decode_at = |index| {
         state.current.advance_applied(Position {
@@ -1979,19 +2144,31 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
     ]
 }
 
+fn any_timing() -> impl Strategy<Value = Option<Timing>> {
+    let timing = (1..5_u64, any::<u64>(), any::<Option<u64>>());
+    option::of(timing.prop_map(|(term, term_ms, age_ms)| Timing {
+        term: Term::new(term),
+        term_ms,
+        age_ms,
+    }))
+}
+
 /// Some writes have an id, and some of them are retried or cancelled. Some have a token.
 fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     let id = || select(vec!["a", "b", "c"]).prop_map(|id| id.parse::<WriteId>().unwrap());
-    let once = (any_entry(), option::of(id())).prop_map(|(entry, id)| match (entry, id) {
+    let writes = (any_entry(), option::of(id()), any_timing());
+    let once = writes.prop_map(|(entry, id, timing)| match (entry, id) {
         (Some(entry), Some(id)) if !matches!(entry.command, Command::Upgrade { .. }) => {
             Some(proposal(Command::Idempotent {
                 id,
                 command: Box::new(entry.command),
+                timing,
             }))
         }
         (entry, _) => entry,
     });
-    let cancel = id().prop_map(|id| Some(proposal(Command::Cancel { id })));
+    let cancel = (id(), any_timing())
+        .prop_map(|(id, timing)| Some(proposal(Command::Cancel { id, timing })));
     let change = any_token_change().prop_map(|change| Some(proposal(Command::Token(change))));
     let compact = (0..40_u64).prop_map(|before| TxnOp::Compact {
         before: Index::new(before),
@@ -2166,7 +2343,7 @@ proptest! {
             Command::Upgrade { .. } => None,
             command => {
                 let id = number.to_string().parse().unwrap();
-                Some(proposal(Command::Idempotent { id, command: Box::new(command) }))
+                Some(proposal(Command::Idempotent { id, command: Box::new(command), timing: None }))
             }
         };
         let history: Vec<_> = commands.into_iter().enumerate().map(once).collect();

@@ -6,7 +6,8 @@ use bitacora_types::{Index, Key, LeaseId, PrincipalName, TokenId, TokenName, Wri
 
 use crate::changes::ChangeSource;
 use crate::command::{
-    Command, Denied, NewToken, Outcome, Principal, certificate_token_ids, encode_outcome,
+    Command, Denied, Format, NewToken, Outcome, Principal, Timing, certificate_token_ids,
+    encode_outcome,
 };
 use crate::dedup::WriteRecord;
 use crate::kv::StateView;
@@ -18,6 +19,39 @@ impl StateView {
     /// The owner's write with this id, if it was applied or cancelled and is not evicted.
     pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<&WriteRecord> {
         self.writes.get(owner, id)
+    }
+
+    /// No write of this owner is evicted or lost that is less than so many milliseconds older than
+    /// `timing`, or without one, than the last write with an id. `None` if none is evicted or lost.
+    pub fn writes_known_for_ms(&self, owner: Owner, timing: Option<Timing>) -> Option<u64> {
+        if !self.writes.is_full() && self.lost.is_empty() {
+            return None;
+        }
+        if timing.is_some_and(|timing| !self.is_of_last_term(timing)) {
+            return Some(0);
+        }
+        Some(self.write_clock.since_eviction_ms(owner, timing))
+    }
+
+    /// Whether a write that is not found may have had an attempt that is evicted or lost.
+    pub(super) fn may_lack_attempt(&self, owner: Owner, timing: Option<Timing>) -> bool {
+        let Some(age_ms) = timing.and_then(|timing| timing.age_ms) else {
+            return false;
+        };
+        self.writes_known_for_ms(owner, timing)
+            .is_some_and(|known_ms| age_ms >= known_ms)
+    }
+
+    /// Advances the clock to the timing of the entry that is being applied.
+    pub(super) fn advance_write_clock(&mut self, timing: Timing) {
+        self.upgrade_format(Format::WRITE_TIMINGS);
+        if self.is_of_last_term(timing) {
+            self.write_clock.advance(timing);
+        }
+    }
+
+    fn is_of_last_term(&self, timing: Timing) -> bool {
+        self.applied().is_some_and(|at| at.term == timing.term)
     }
 
     /// Stores the outcome of the write in the entry that is being applied. Its id must be new.
@@ -39,11 +73,13 @@ impl StateView {
         let record = WriteRecord {
             position,
             wall_unix_ms: source.wall_unix_ms,
+            clock_ms: self.write_clock.now_ms(),
             command_hash,
             outcome: encode_outcome(outcome).into(),
         };
         self.writes.insert(source.owner, id.clone(), record);
-        self.writes.evict(source.wall_unix_ms);
+        self.writes
+            .evict(source.wall_unix_ms, &mut self.write_clock);
     }
 
     /// A lease, if it exists.

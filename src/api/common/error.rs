@@ -262,6 +262,7 @@ impl From<StoreError> for ApiError {
             }
             StoreError::OutcomeUnknown { .. }
             | StoreError::WriteIdConflict
+            | StoreError::WriteIdEvicted
             | StoreError::WriteCancelled
             | StoreError::TxnFailed(_)
             | StoreError::PermissionDenied(_)

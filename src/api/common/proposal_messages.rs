@@ -48,6 +48,9 @@ pub(crate) struct Write {
     /// The raft id of a member that must have the write on disk.
     #[prost(uint64, optional, tag = "7")]
     pub durable_on: Option<u64>,
+    /// The age of the first attempt, unless this is it.
+    #[prost(uint64, optional, tag = "8")]
+    pub age_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Oneof)]
@@ -267,6 +270,7 @@ mod tests {
             traceparent: Some("traceparent".into()),
             acks: Some(acks.into()),
             durable_on: Some(3),
+            age_ms: None,
         });
         let golden = include_bytes!("../../../tests/data/formats/forwarded-writes.bin");
         assert_eq!(encode(&writes).to_vec(), golden);

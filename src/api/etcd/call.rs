@@ -241,6 +241,7 @@ impl Call {
             annotation: annotation(&self.head.headers, self.optional_token.as_ref())?,
             acks: None,
             durable_on: None,
+            first_attempt: None,
             trace: *trace,
             deadline: *deadline,
         };

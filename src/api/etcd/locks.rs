@@ -114,6 +114,7 @@ async fn prepare(call: &Call, mut request: CampaignRequest) -> Result<(Waiter, C
         annotation: annotation(&call.head.headers, optional_token)?,
         acks: None,
         durable_on: None,
+        first_attempt: None,
         trace: call.trace,
         deadline: Instant::now() + call.app.config.limits.request_timeout,
     };

@@ -110,10 +110,14 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
     );
     let proposal = encode_proposal(&proposal);
     let durable_on = options.durable_on.map(bitacora_types::RaftId::get);
+    let age = options
+        .first_attempt
+        .map(|attempt| attempt.age_at(app.store.monotonic_now()));
     Write {
         proposal,
         acks: options.acks.map(Into::into),
         durable_on,
+        age_ms: age.map(whole_ms),
         ..Write::default()
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::http::{Uri, header};
 use bitacora_admission::Budget;
+use bitacora_api_types::settles_write;
 use bitacora_peer::PeerError;
 use bitacora_state::BYTES_PER_COST_UNIT;
 use bitacora_telemetry::metrics::OkOrError;
@@ -18,7 +19,6 @@ use crate::api::app::App;
 use crate::api::common::error::{ApiError, SendError};
 use crate::store::{
     ErrorCode, Leadership, Member, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
-    is_definitive_status,
 };
 
 /// Pause before a retry when the leader could not be reached. It doubles each time, up to the
@@ -239,8 +239,7 @@ impl Attempts<'_> {
     /// Makes the outcome `unknown` if an earlier attempt may have been applied, and the error of
     /// the last one does not say what became of it.
     fn correct_outcome(&self, error: ApiError) -> ApiError {
-        let is_decided = error.write_outcome() == Some(WriteOutcome::Applied)
-            || is_definitive_status(error.code().status());
+        let is_decided = settles_write(error.code().status(), error.write_outcome());
         if self.may_be_applied && !is_decided {
             error.with_outcome(WriteOutcome::Unknown)
         } else {

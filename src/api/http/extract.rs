@@ -28,7 +28,7 @@ use crate::api::common::paths::KV_PREFIX;
 use crate::api::forward::{self, Served};
 use crate::api::service::write::{self, WriteMeter};
 use crate::api::service::{body, read};
-use crate::store::{Consistency, ErrorCode, Role, Store, StoreError, WriteOptions};
+use crate::store::{Consistency, ErrorCode, FirstAttempt, Role, Store, StoreError, WriteOptions};
 
 /// The client of a request, its deadline, and the parameters that the handler has not taken yet.
 pub(crate) struct Context {
@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub deadline: Instant,
     /// If false, a follower redirects a request that needs the leader.
     pub may_forward: bool,
+    /// Of the write that the request repeats, looks up or cancels.
+    pub first_attempt: Option<FirstAttempt>,
 }
 
 impl Context {
@@ -49,6 +51,10 @@ impl Context {
     pub(crate) fn new(caller: &Caller, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
         let mut params = Params::parse(&head.uri)?;
         params.refuse_unknown(caller.known_params)?;
+        let first_attempt = params::write_age(&head.headers)?.map(|age| FirstAttempt {
+            age,
+            received_at: caller.app.store.monotonic_now(),
+        });
         Ok(Self {
             app: caller.app.clone(),
             access: caller.access.clone(),
@@ -57,6 +63,7 @@ impl Context {
             trace: caller.trace,
             deadline: Instant::now() + params.timeout(timeout)?,
             may_forward: params.flag("forward", true)?,
+            first_attempt,
             params,
             head: Box::new(head),
         })
@@ -84,6 +91,7 @@ impl Context {
             annotation: annotation(&self.head.headers, self.optional_token.as_ref())?,
             acks: self.params.acks()?,
             durable_on: None,
+            first_attempt: None,
             trace: self.trace,
             deadline: self.deadline,
         })
@@ -230,12 +238,19 @@ impl WriteRequest {
             app,
             head,
             may_forward,
+            first_attempt,
             ..
         } = &self.context;
         if !matches!(command, Command::Put { .. } | Command::Delete { .. }) {
             params::refuse_precondition(&head.headers)?;
         }
         let command = command.with_write_id(params::idempotency_key(&head.headers)?);
+        if matches!(command, Command::Idempotent { .. }) {
+            self.options.first_attempt = *first_attempt;
+        } else if first_attempt.is_some() && !matches!(command, Command::Cancel { .. }) {
+            let why = "needs the Idempotency-Key of the first attempt";
+            return Err(params::bad_parameter(params::WRITE_AGE.name, why));
+        }
         let redirect = (!*may_forward).then_some(&head.uri);
         let options = &self.options;
         let meter = &mut self.meter;

@@ -106,6 +106,18 @@ pub(crate) const IDEMPOTENCY_KEY: Param = Param::new(
     ParamKind::Text("WriteId", None),
     "The client's id of this write. The same request with the same id is applied only once.",
 );
+/// `Bitacora-Write-Age-Ms`.
+pub(crate) const WRITE_AGE: Param = Param::new(
+    "Bitacora-Write-Age-Ms",
+    ParamKind::Number {
+        min: 0,
+        max: u64::MAX,
+        default: None,
+    },
+    "How many milliseconds ago the first attempt with this `Idempotency-Key` was sent. If the \
+     cluster may have forgotten that attempt, the error is `idempotency_key_evicted`.",
+);
+const WRITE_AGE_HEADER: HeaderName = HeaderName::from_static("bitacora-write-age-ms");
 /// `Bitacora-Message`.
 pub(crate) const MESSAGE: Param = Param::new(
     "Bitacora-Message",
@@ -122,6 +134,7 @@ pub(crate) const TRACEPARENT: Param = Param::new(
 pub(crate) const KEY_WRITE_HEADERS: &[Param] = &[
     PREFER,
     IDEMPOTENCY_KEY,
+    WRITE_AGE,
     MESSAGE,
     Param::new(
         "If-Match",
@@ -230,14 +243,35 @@ impl Params {
     }
 
     pub(crate) fn consistency(&mut self) -> Result<Consistency, ApiError> {
+        self.consistency_or(Consistency::Linearizable)
+    }
+
+    /// The same with another default.
+    pub(crate) fn consistency_or(&mut self, default: Consistency) -> Result<Consistency, ApiError> {
         match self.text("consistency")?.as_deref() {
-            None | Some("linearizable") => Ok(Consistency::Linearizable),
+            None => Ok(default),
+            Some("linearizable") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => {
                 let detail = format!("must be linearizable or stale, found {other:?}");
                 Err(bad_parameter("consistency", detail))
             }
         }
+    }
+}
+
+/// `Bitacora-Write-Age-Ms`.
+pub(crate) fn write_age(headers: &HeaderMap) -> Result<Option<Duration>, ApiError> {
+    let mut all = headers.get_all(WRITE_AGE_HEADER).iter();
+    let Some(value) = all.next() else {
+        return Ok(None);
+    };
+    match String::from_utf8_lossy(value.as_bytes()).parse() {
+        Ok(age_ms) if all.next().is_none() => Ok(Some(Duration::from_millis(age_ms))),
+        _ => Err(bad_parameter(
+            WRITE_AGE.name,
+            "must be one whole number of milliseconds",
+        )),
     }
 }
 

@@ -31,7 +31,9 @@ use crate::api::common::proposal_messages::{self, BatchHead, Write, WriteResult}
 use crate::api::forward;
 use crate::api::forward::route::Routing;
 use crate::api::service::{body, write};
-use crate::store::{ErrorCode, Receipt, UNKNOWN_OUTCOME_ADVICE, WriteOptions, WriteOutcome};
+use crate::store::{
+    ErrorCode, FirstAttempt, Receipt, UNKNOWN_OUTCOME_ADVICE, WriteOptions, WriteOutcome,
+};
 
 /// The memory of a batch while it waits, without its writes.
 const BATCH_BYTES: usize = 8 << 10;
@@ -190,12 +192,17 @@ async fn propose(
     }
     let acks = write.acks.map(Into::into);
     let durable_on = write.durable_on.map(RaftId::new);
+    let first_attempt = write.age_ms.map(|age_ms| FirstAttempt {
+        age: Duration::from_millis(age_ms),
+        received_at: app.store.monotonic_now(),
+    });
     let options = WriteOptions {
         budget: budget.clone(),
         principal,
         annotation,
         acks,
         durable_on,
+        first_attempt,
         trace,
         deadline,
     };

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::api::auth::access::Permission;
 use crate::api::auth::caller::Caller;
-use crate::api::http::params::{IDEMPOTENCY_KEY, MESSAGE, PREFER, Param, WRITE};
+use crate::api::http::params::{IDEMPOTENCY_KEY, MESSAGE, PREFER, Param, WRITE, WRITE_AGE};
 use crate::store::ErrorCode;
 
 pub(super) const JSON: &str = "application/json";
@@ -206,7 +206,7 @@ impl Endpoint {
     /// What all writes with a receipt have in common, except their errors.
     pub(super) const fn with_write_defaults(self) -> Self {
         self.query(WRITE)
-            .headers(&[PREFER, IDEMPOTENCY_KEY, MESSAGE])
+            .headers(&[PREFER, IDEMPOTENCY_KEY, WRITE_AGE, MESSAGE])
             .responses(WRITE_RESPONSES)
             .response_headers(&["Bitacora-Index", "ETag", "Preference-Applied"])
             .traced()

@@ -29,14 +29,16 @@ use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health,
 use crate::api::http::data::{
     discard, erase, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
-use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, MESSAGE, WRITE};
+use crate::api::http::params::{
+    self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, MESSAGE, WRITE, WRITE_AGE,
+};
 use crate::api::http::{legacy, web_ui};
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
-    IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld,
-    MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotJson, NotLeader, NotReady,
-    OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout,
+    IdempotencyKeyEvicted, IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound,
+    LockHeld, MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotJson, NotLeader,
+    NotReady, OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout,
     TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
     WriteNotFound, WrongNode,
 };
@@ -67,6 +69,7 @@ const WRITE_ERRORS: &[ErrorCode] = &[
     BodyTimeout,
     BodyTooLarge,
     DiskFull,
+    IdempotencyKeyEvicted,
     IdempotencyKeyReused,
     ShuttingDown,
     StateFull,
@@ -271,8 +274,9 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The outcome of a write",
     )
     .query(write_status::STATUS_PARAMS)
+    .headers(&[WRITE_AGE])
     .responses(&[response(200, JSON, "WriteStatus")])
-    .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
+    .errors(&[LEADER_ERRORS, &[IdempotencyKeyEvicted, WriteNotFound]]),
     post(
         "/v1/writes/{id}/cancel",
         WriteAnyKey,
@@ -281,6 +285,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .class(Critical)
     .query(WRITE)
+    .headers(&[WRITE_AGE])
     .responses(&[response(200, JSON, "WriteStatus")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS]),
     post(
@@ -357,6 +362,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             BadParameter,
             Compacted,
             DataDamaged,
+            NoLeader,
+            NoQuorum,
             NotReady,
             OtherHistory,
             ShuttingDown,
@@ -439,7 +446,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Grants a lease",
     )
     .with_write_defaults()
-    .headers(&[IDEMPOTENCY_KEY, MESSAGE])
+    .headers(&[IDEMPOTENCY_KEY, WRITE_AGE, MESSAGE])
     .required_body(&[content(JSON, "NewLease")])
     .responses(RECEIPT)
     .errors(&[
@@ -473,7 +480,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Revokes a lease and removes its keys",
     )
     .with_write_defaults()
-    .headers(&[IDEMPOTENCY_KEY, MESSAGE])
+    .headers(&[IDEMPOTENCY_KEY, WRITE_AGE, MESSAGE])
     .responses(RECEIPT)
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[LeaseNotFound]]),
     post(

@@ -186,7 +186,7 @@ impl Waiter {
     /// Those of [`write::propose`].
     pub(crate) async fn cancel_enqueue(&self, deadline: Instant) -> Result<Receipt, ApiError> {
         let id = self.write_id.clone();
-        self.propose_cleanup(&Command::Cancel { id }, deadline)
+        self.propose_cleanup(&Command::Cancel { id, timing: None }, deadline)
             .await
     }
 
@@ -210,6 +210,7 @@ impl Waiter {
             annotation: self.cleanup_annotation.clone(),
             acks: None,
             durable_on: None,
+            first_attempt: None,
             trace: None,
             deadline,
         };

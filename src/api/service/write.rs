@@ -1,17 +1,25 @@
 //! The path of a write in both APIs: admits it, proposes or forwards it, and counts its result.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use axum::http::Uri;
 use bitacora_admission::{Budget, Exhausted, Permit};
+use bitacora_peer::PeerError;
 use bitacora_state::command::Command;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
 use tokio::time::Instant;
 
 use crate::api::app::App;
-use crate::api::common::error::ApiError;
+use crate::api::common::error::{ApiError, SendError};
 use crate::api::forward::proposals;
 use crate::api::forward::route::{self, Retry, Routing};
-use crate::store::{ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
+use crate::store::{
+    ErrorCode, Event, FirstAttempt, Member, Receipt, StoreError, WriteOptions, WriteOutcome,
+};
 
 /// Memory of a condition or an operation, in all its copies and without its key and value.
 const ELEMENT_BYTES: usize = 512;
@@ -69,8 +77,59 @@ pub(crate) async fn propose(
         bytes: routing.bytes + result_bytes,
         ..*routing
     };
-    let send = |leader| proposals::send(app, leader, command, options);
-    route::run_on_leader(app, &routing, || app.store.write(command, options), send).await
+    let write = RoutedWrite {
+        app,
+        command,
+        options,
+        received_at: app.store.monotonic_now(),
+        is_in_doubt: AtomicBool::new(false),
+    };
+    route::run_on_leader(app, &routing, || write.serve(), |leader| write.send(leader)).await
+}
+
+/// A write that this node may send to several leaders. Like a client, it then names the age of its
+/// first attempt.
+struct RoutedWrite<'a> {
+    app: &'a App,
+    command: &'a Command,
+    options: &'a WriteOptions,
+    received_at: Duration,
+    /// Whether a leader may have applied an attempt of this node.
+    is_in_doubt: AtomicBool,
+}
+
+impl RoutedWrite<'_> {
+    fn options(&self) -> Cow<'_, WriteOptions> {
+        let mut options = Cow::Borrowed(self.options);
+        if options.first_attempt.is_none() && self.is_in_doubt.load(Ordering::Relaxed) {
+            options.to_mut().first_attempt = Some(FirstAttempt {
+                age: Duration::ZERO,
+                received_at: self.received_at,
+            });
+        }
+        options
+    }
+
+    async fn serve(&self) -> Result<Receipt, StoreError> {
+        let options = self.options();
+        self.app.store.write(self.command, &options).await
+    }
+
+    async fn send(&self, leader: Arc<Member>) -> Result<Receipt, SendError> {
+        let options = self.options();
+        // Set first, because this future is dropped if the leader changes.
+        let was_in_doubt = self.is_in_doubt.swap(true, Ordering::Relaxed);
+        let sent = proposals::send(self.app, leader, self.command, &options).await;
+        let is_refused = match &sent {
+            Err(SendError::Peer(error)) => matches!(error, PeerError::Unreachable(_)),
+            Err(SendError::Api(error)) => error.write_outcome() != Some(WriteOutcome::Unknown),
+            Ok(_) => false,
+        };
+        if is_refused {
+            self.is_in_doubt.store(was_in_doubt, Ordering::Relaxed);
+        }
+        sent
+    }
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.
@@ -156,6 +215,7 @@ fn result_label(error: &ApiError) -> WriteResult {
     };
     match error.code() {
         PreconditionFailed | TxnFailed | WriteCancelled => WriteResult::Rejected,
+        ErrorCode::IdempotencyKeyEvicted => WriteResult::Unknown,
         NotLeader => WriteResult::NotLeader,
         NoLeader | NotReady => WriteResult::NoLeader,
         NoQuorum => WriteResult::NoQuorum,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_api_types::{ErrorCode, OperationResult, Receipt};
+use bitacora_api_types::{ErrorCode, OperationResult, Outcome, Receipt};
 use bitacora_client::{Client, Error, lease};
 use serde_json::{Value as Json, json};
 
@@ -109,6 +109,8 @@ impl<'a> Writer<'a> {
                 (Ok(receipt), _) if receipt.effect.succeeded == Some(true) => {
                     self.count_applied(part);
                 }
+                // If it was applied, another attempt would report its own changes as conflicts.
+                (Err(error), _) if error.outcome() == Outcome::Unknown => return Err(error),
                 // The condition has failed: the key no longer has the version that was compared.
                 (Ok(_), [change]) => {
                     self.summary.conflicts += 1;

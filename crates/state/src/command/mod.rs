@@ -29,7 +29,7 @@ pub use crate::retention::{Cutoff, Cutoffs, HistoryLimit, Retention, SparedCutof
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{Index, Key, Message, NodeName, PrincipalName, Value, WriteId};
+use bitacora_types::{Index, Key, Message, NodeName, PrincipalName, Term, Value, WriteId};
 
 use self::txn::{Txn, TxnKind, TxnOp};
 
@@ -80,6 +80,17 @@ impl Annotation {
     }
 }
 
+/// When the leader has proposed a write or a cancellation, by its monotonic clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// The term in which it led. In an entry of another term, the timing says nothing.
+    pub term: Term,
+    /// For at least so long it had led.
+    pub term_ms: u64,
+    /// The first attempt was sent at most so long before. `None`: this is the first attempt.
+    pub age_ms: Option<u64>,
+}
+
 /// A change that a client requests. New commands may be added; existing ones never change their
 /// meaning.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,9 +120,15 @@ pub enum Command {
         id: WriteId,
         /// See [`Command::with_write_id`].
         command: Box<Command>,
+        /// The leader sets it. Logs before format 16 have none.
+        timing: Option<Timing>,
     },
     /// Ensures that a write that has not been applied yet never will be.
-    Cancel { id: WriteId },
+    Cancel {
+        id: WriteId,
+        /// As in [`Command::Idempotent`].
+        timing: Option<Timing>,
+    },
     /// From now on, the log may have commands of this format. Only logs before format 15 have it.
     Upgrade { format: Format },
     /// Changes the tokens.
@@ -148,6 +165,7 @@ impl Command {
                 .is_some_and(|put| put.typing != Typing::Exact)
         };
         match self {
+            _ if self.timing().is_some() => Format::WRITE_TIMINGS,
             Self::Idempotent { command, .. } => command.format(),
             Self::Put { typing, .. } if *typing != Typing::Exact => Format::JSON_KEYS,
             Self::Txn(txn) if txn.has_op(reads_type) => Format::JSON_KEYS,
@@ -176,12 +194,21 @@ impl Command {
             | Self::Erase(_) => Self::Idempotent {
                 id,
                 command: Box::new(self),
+                timing: None,
             },
             Self::Idempotent { .. }
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
             | Self::Token(_)
             | Self::Retention(_) => self,
+        }
+    }
+
+    /// The timing of a write with an id, or of a cancellation.
+    pub const fn timing(&self) -> Option<Timing> {
+        match self {
+            Self::Idempotent { timing, .. } | Self::Cancel { timing, .. } => *timing,
+            _ => None,
         }
     }
 

@@ -43,6 +43,8 @@ pub enum Outcome {
     WriteIdConflict,
     /// The write was not applied, and never will be.
     Cancelled,
+    /// An earlier attempt may have been applied, and its id evicted. This attempt changed nothing.
+    WriteIdEvicted,
     /// `Token` was applied.
     Token(TokenOutcome),
     /// The token of the request does not allow the command. Nothing changed.

@@ -260,6 +260,7 @@ mod tests {
     fn single_key_commands() -> Vec<(Command, Needs)> {
         let with_id = put(Precondition::None).with_write_id("id".parse().ok());
         let cancel = Command::Cancel {
+            timing: None,
             id: "id".parse().unwrap(),
         };
         let delete = Command::Delete {

@@ -22,6 +22,7 @@ use crate::owner::Owner;
 use crate::tables::Frontier;
 use crate::tokens::Tokens;
 use crate::values::{DiscardValues, ValueSink};
+use crate::write_clock::WriteClock;
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
 const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
@@ -70,7 +71,7 @@ fn decode_state(
     let applied = view.applied();
 
     input.build_map(&mut view, join)?;
-    input.writes(applied, |owner, id, record| {
+    input.writes(applied, view.format(), |owner, id, record| {
         if view.writes.get(owner, &id).is_some() {
             return Err(INVALID_WRITE);
         }
@@ -122,7 +123,7 @@ pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), Snaps
     let keys = input.key_count()?;
     let key_value_bytes =
         input.entries(keys, applied, |key, entry| add(entry_digest(&key, &entry)))?;
-    input.writes(applied, |owner, id, record| {
+    input.writes(applied, view.format(), |owner, id, record| {
         add(record_digest(owner, &id, &record));
         Ok(())
     })?;
@@ -220,7 +221,30 @@ impl<'a, R: Read> Decoder<'a, R> {
         } else {
             view.spared = Cutoffs::all(view.cutoff().index).spared;
         }
+        if view.format() >= Format::WRITE_TIMINGS {
+            view.write_clock = self.write_clock()?;
+        }
         self.counters(view)
+    }
+
+    fn write_clock(&mut self) -> Result<WriteClock, SnapshotError> {
+        let mut numbers = [0; 4];
+        for number in &mut numbers {
+            *number = self.u64("clock")?;
+        }
+        let mut clock = WriteClock::from_numbers(numbers);
+
+        let mut last = None;
+        for _ in 0..self.u64("evictions")? {
+            let owner = Owner(self.u64("eviction")?);
+            let clock_ms = self.u64("eviction")?;
+            if Some(owner) <= last || clock_ms == 0 {
+                return Err(SnapshotError::Corrupt("an eviction is not valid"));
+            }
+            clock.note_eviction(owner, clock_ms);
+            last = Some(owner);
+        }
+        Ok(clock)
     }
 
     /// Reads the cutoffs of the spared changes, and the erasures.
@@ -434,12 +458,13 @@ impl<'a, R: Read> Decoder<'a, R> {
     fn writes(
         &mut self,
         applied: Option<Position>,
+        format: Format,
         mut visit: impl FnMut(Owner, WriteId, WriteRecord) -> Result<(), SnapshotError>,
     ) -> Result<(), SnapshotError> {
         let mut last = None;
         for _ in 0..self.u64("writes")? {
             let owner = Owner(self.u64("write")?);
-            let (id, record) = self.write()?;
+            let (id, record) = self.write(format)?;
             let order = Some((owner, record.position.index));
             // The order of positions is not enough: it ignores the index if the terms differ.
             let is_applied = applied.is_some_and(|applied| {
@@ -455,7 +480,7 @@ impl<'a, R: Read> Decoder<'a, R> {
     }
 
     /// Reads one write, after its owner.
-    fn write(&mut self) -> Result<(WriteId, WriteRecord), SnapshotError> {
+    fn write(&mut self, format: Format) -> Result<(WriteId, WriteRecord), SnapshotError> {
         let position = Position {
             term: Term::new(self.u64("write")?),
             index: Index::new(self.u64("write")?),
@@ -471,9 +496,15 @@ impl<'a, R: Read> Decoder<'a, R> {
 
         let outcome_len = u32::from_le_bytes(self.array("write")?);
         let outcome = self.bytes(u64::from(outcome_len), "outcome")?.into();
+        let clock_ms = if format >= Format::WRITE_TIMINGS {
+            self.u64("write")?
+        } else {
+            0
+        };
         let record = WriteRecord {
             position,
             wall_unix_ms,
+            clock_ms,
             command_hash,
             outcome,
         };

@@ -50,7 +50,7 @@ const LEASE_BYTES: u64 = 33;
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
 /// An erasure, without its key.
 const ERASURE_FIXED_BYTES: u64 = 2 + 2 * 8;
-/// A write with an id, without the id and the outcome.
+/// A write with an id, without the id, the outcome and its time by the clock of the state.
 const WRITE_FIXED_BYTES: u64 = 32 + 16 + 1 + 4;
 
 /// How a snapshot has large values.
@@ -132,10 +132,11 @@ fn header(view: &StateView, form: Form) -> Vec<u8> {
 /// All that follows the extra bytes, in order.
 fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
     let entries = view.iter().map(|(key, entry)| Section::Entry(key, entry));
-    let writes = view
-        .writes
-        .iter()
-        .map(|(owner, id, write)| Section::Write(owner, id, write));
+    let has_clock = view.format() >= Format::WRITE_TIMINGS;
+    let writes = view.writes.iter().flat_map(move |(owner, id, write)| {
+        let clock = has_clock.then_some(Section::Number(write.clock_ms));
+        once(Section::Write(owner, id, write)).chain(clock)
+    });
     let leases = view
         .leases(None)
         .map(|(id, lease)| Section::Lease(id, lease));
@@ -166,6 +167,7 @@ fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
             view.erasures()
                 .map(|(key, erasure)| Section::Erasure(key, *erasure)),
         )
+        .chain(write_clock_list(view).map(Section::Number))
         .chain(counters.map(Section::Number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum))
@@ -210,6 +212,19 @@ fn key_history_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
         .flat_map(move |numbers| numbers.into_iter().chain([count]))
 }
 
+/// The clock of the writes and the times of its evictions, if the format has them.
+fn write_clock_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let clock = (view.format() >= Format::WRITE_TIMINGS).then_some(&view.write_clock);
+    clock.into_iter().flat_map(|clock| {
+        let evictions = clock.evictions();
+        let pairs = evictions
+            .iter()
+            .flat_map(|(owner, clock_ms)| [owner.0, *clock_ms]);
+        let count = evictions.len() as u64;
+        clock.numbers().into_iter().chain([count]).chain(pairs)
+    })
+}
+
 /// The length of the ancestry and its bytes, if the format has them.
 fn ancestry_field(view: &StateView) -> Option<Vec<u8>> {
     (view.format() >= Format::TIMELINES).then(|| {
@@ -229,14 +244,23 @@ fn retention_field(view: &StateView) -> Option<[u8; Retention::BYTES]> {
 
 /// Number of bytes that [`encode`] returns in total.
 pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
+    let write_clock_bytes = if view.format() >= Format::WRITE_TIMINGS {
+        8
+    } else {
+        0
+    };
     let fixed = [
         (view.len() as u64, ENTRY_FIXED_BYTES),
-        (view.writes.len() as u64, WRITE_FIXED_BYTES),
+        (
+            view.writes.len() as u64,
+            WRITE_FIXED_BYTES + write_clock_bytes,
+        ),
         (view.leases_len() as u64, LEASE_BYTES),
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
         (token_id_lists(view).count() as u64, 8),
         (lost_list(view).count() as u64, 8),
         (key_history_list(view).count() as u64, 8),
+        (write_clock_list(view).count() as u64, 8),
         (view.values.erasures.len() as u64, ERASURE_FIXED_BYTES),
     ];
     let content = [

@@ -13,14 +13,14 @@ use tokio::time::Instant;
 
 use super::get;
 use crate::api::app::App;
-use crate::api::auth::access::{Access, Permission};
+use crate::api::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::paths::WRITES_PREFIX;
 use crate::api::common::receipt;
 use crate::api::forward::{self, Served};
 use crate::api::http::extract::{Context, PathParam, WriteRequest};
 use crate::api::http::params::{self, Param};
-use crate::store::{Consistency, ErrorCode, Role, rejection_error};
+use crate::store::{Consistency, ErrorCode, Role, StoreError, WriteOutcome, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
 pub(crate) const STATUS_PARAMS: &[Param] = &[
@@ -38,18 +38,25 @@ pub(crate) async fn get_status(
 ) -> Result<Served<Json<WriteStatus>>, ApiError> {
     let options = get::ReadOptions::take(&mut context)?;
     let app = &context.app;
-    let access = &context.access;
-    let owner = Owner::from(access.principal().as_ref());
+    let owner = Owner::from(context.access.principal().as_ref());
     if options.consistency != Consistency::Stale {
         // Only the leader knows which writes are pending, and which nodes have them.
         let request = context.to_forward(Bytes::new());
         if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
+            // The age is measured on this node, so the leader has responded without it.
+            if context.first_attempt.is_some() {
+                get::wait_until_fresh(&context, options).await?;
+                let found = app.store.find_write(owner, &id);
+                if found.is_none_or(|(_, outcome)| outcome == Outcome::Cancelled) {
+                    check_writes_known(&context)?;
+                }
+            }
             return Ok(Served::Forwarded(response));
         }
     }
     get::wait_until_fresh(&context, options).await?;
     if let Some((position, outcome)) = app.store.find_write(owner, &id) {
-        return Ok(respond(app, access, position, outcome));
+        return respond(&context, position, outcome);
     }
 
     let permit = context.budget.acquire_scan(context.deadline).await?;
@@ -57,20 +64,34 @@ pub(crate) async fn get_status(
     drop(permit);
     match app.store.find_write(owner, &id) {
         // The write was applied while this node looked for it in the log.
-        Some((position, outcome)) => Ok(respond(app, access, position, outcome)),
+        Some((position, outcome)) => respond(&context, position, outcome),
         None if is_pending => Ok(Served::Local(Json(WriteStatus {
             state: WriteState::Pending,
             ..WriteStatus::default()
         }))),
-        None => {
-            let detail = format!(
-                "no write with this Idempotency-Key was applied for a token of this name; it may \
-                 still reach the leader. POST {WRITES_PREFIX}{id}/cancel makes sure that it never \
-                 happens"
-            );
-            Err(ApiError::new(ErrorCode::WriteNotFound, detail))
-        }
+        None => Err(not_found_error(&id, check_writes_known(&context)?)),
     }
+}
+
+fn not_found_error(id: &WriteId, known_ms: Option<u64>) -> ApiError {
+    let period = match known_ms {
+        Some(known_ms) => format!(" in the last {known_ms} ms, and older ones may be forgotten"),
+        None => String::new(),
+    };
+    let detail = format!(
+        "no write with this Idempotency-Key was applied for a token of this name{period}; it may \
+         still reach the leader. POST {WRITES_PREFIX}{id}/cancel makes sure that it never happens"
+    );
+    ApiError::new(ErrorCode::WriteNotFound, detail)
+}
+
+/// [`crate::store::Store::check_writes_known`] for the client of a request.
+fn check_writes_known(context: &Context) -> Result<Option<u64>, StoreError> {
+    let owner = Owner::from(context.access.principal().as_ref());
+    context
+        .app
+        .store
+        .check_writes_known(owner, context.first_attempt)
 }
 
 /// `POST /v1/writes/{id}/cancel`.
@@ -78,14 +99,20 @@ pub(crate) async fn cancel(
     PathParam(id): PathParam<WriteId>,
     mut write: WriteRequest,
 ) -> Result<Served<Json<WriteStatus>>, ApiError> {
-    let receipt = write.submit(Command::Cancel { id }).await?.receipt;
-    let Context { app, access, .. } = &write.context;
-    if receipt.outcome != Outcome::Cancelled
-        && let Some(response) = status_from_leader(&write.context).await
-    {
+    let command = Command::Cancel { id, timing: None };
+    let receipt = write.submit(command).await?.receipt;
+    let context = &write.context;
+    if receipt.outcome == Outcome::Cancelled {
+        // An older state would lack evictions that came before the cancellation.
+        let store = &context.app.store;
+        let applied = store
+            .wait_until_applied(receipt.position.index, context.deadline)
+            .await;
+        applied.map_err(|error| ApiError::from(error).with_outcome(WriteOutcome::Unknown))?;
+    } else if let Some(response) = status_from_leader(context).await {
         return Ok(Served::Forwarded(response));
     }
-    Ok(respond(app, access, receipt.position, receipt.outcome))
+    respond(context, receipt.position, receipt.outcome)
 }
 
 /// Asks the leader for the status of a write whose cancellation came too late. Only the leader
@@ -108,11 +135,11 @@ async fn status_from_leader(context: &Context) -> Option<Response> {
 }
 
 fn respond(
-    app: &App,
-    access: &Access,
+    context: &Context,
     position: Position,
     mut outcome: Outcome,
-) -> Served<Json<WriteStatus>> {
+) -> Result<Served<Json<WriteStatus>>, ApiError> {
+    let Context { app, access, .. } = context;
     // The results of a transaction have values, and a new token of this name may have fewer rights.
     if let Outcome::Txn(done) = &mut outcome
         && access.check(Permission::ReadAllKeys).is_err()
@@ -126,6 +153,7 @@ fn respond(
         ..WriteStatus::default()
     };
     status.state = if outcome == Outcome::Cancelled {
+        status.certain_within_ms = check_writes_known(context)?;
         WriteState::Cancelled
     } else if let Some(error) = rejection_error(&outcome) {
         status.error = Some(ApiError::from(error).into_inline());
@@ -134,7 +162,7 @@ fn respond(
         status.acks = acks(app, position.index);
         WriteState::Applied
     };
-    Served::Local(Json(status))
+    Ok(Served::Local(Json(status)))
 }
 
 /// Which voters have an applied write on disk, as in its receipt. `None` if this node does not

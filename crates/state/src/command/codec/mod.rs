@@ -19,7 +19,7 @@ pub use self::fields::DecodeError;
 pub use self::outcome::{decode_outcome, encode_outcome};
 pub(crate) use self::token::{decode_token, encode_token, get_rights, put_rights};
 
-use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, Value};
+use bitacora_types::{Index, Key, Message, PrincipalName, Term, TokenId, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -27,7 +27,7 @@ use self::fields::{Decoder, put_key, put_lease, put_text, put_value_and_typing};
 use super::txn::{Txn, TxnKind};
 use super::{
     Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention,
-    SparedCutoffs, TokenChange,
+    SparedCutoffs, Timing, TokenChange,
 };
 
 const KIND_WRITE: u8 = 1;
@@ -56,6 +56,8 @@ const KIND_SPARING_RETENTION: u8 = 23;
 const KIND_ERASE: u8 = 24;
 const KIND_SUSPEND_TOKEN: u8 = 25;
 const KIND_RESUME_TOKEN: u8 = 26;
+const KIND_TIMED_IDEMPOTENT: u8 = 27;
+const KIND_TIMED_CANCEL: u8 = 28;
 
 const PRECONDITION_NONE: u8 = 0;
 const PRECONDITION_ABSENT: u8 = 1;
@@ -66,6 +68,8 @@ const PRECONDITION_MODIFIED_AT: u8 = 3;
 const HEAD_FIXED_BYTES: usize = 19;
 /// The bytes that a principal adds besides its name: an id, a length and a kind.
 const PRINCIPAL_FIXED_BYTES: usize = 8 + 1 + 1;
+/// The bytes of a timing that has an age.
+const TIMING_MAX_BYTES: usize = 8 + 8 + 1 + 8;
 
 /// Encodes a proposal, in its [oldest format](Proposal::format). Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
@@ -145,8 +149,10 @@ const fn command_kind(command: &Command) -> u8 {
             TxnKind::Undo(_) => KIND_UNDO,
         },
         Command::Upgrade { .. } => KIND_UPGRADE,
-        Command::Idempotent { .. } => KIND_IDEMPOTENT,
-        Command::Cancel { .. } => KIND_CANCEL,
+        Command::Idempotent { timing: None, .. } => KIND_IDEMPOTENT,
+        Command::Idempotent { .. } => KIND_TIMED_IDEMPOTENT,
+        Command::Cancel { timing: None, .. } => KIND_CANCEL,
+        Command::Cancel { .. } => KIND_TIMED_CANCEL,
         Command::Token(TokenChange::Create(_)) => KIND_CREATE_TOKEN,
         Command::Token(TokenChange::Renew { .. }) => KIND_RENEW_TOKEN,
         Command::Token(TokenChange::Rotate { .. }) => KIND_ROTATE_TOKEN,
@@ -199,12 +205,20 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             txn::put_txn(out, txn);
         }
         Command::Upgrade { format } => out.put_u8(format.get()),
-        Command::Idempotent { id, command } => {
+        Command::Idempotent {
+            id,
+            command,
+            timing,
+        } => {
+            put_timing(out, *timing);
             put_text(out, id.as_str());
             out.put_u8(command_kind(command));
             put_body(out, command);
         }
-        Command::Cancel { id } => put_text(out, id.as_str()),
+        Command::Cancel { id, timing } => {
+            put_timing(out, *timing);
+            put_text(out, id.as_str());
+        }
         Command::Token(change) => token::put_token_change(out, change),
         Command::Discard(Cutoff { index, unix_ms }) => {
             out.put_u64_le(index.get());
@@ -279,11 +293,24 @@ fn encoded_size_hint(command: &Command) -> usize {
     match command {
         Command::Put { key, value, .. } => key_and_value(key, Some(value)),
         Command::Delete { key, .. } | Command::Erase(key) => key_and_value(key, None),
-        Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
+        Command::Idempotent { id, command, .. } => {
+            2 + TIMING_MAX_BYTES + id.as_str().len() + encoded_size_hint(command)
+        }
         Command::Discard(_) => 16,
         Command::Retention(_) => Retention::BYTES + 16,
         // The buffer grows while they are encoded.
         Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
+    }
+}
+
+/// The kind of the command says whether it has a timing.
+fn put_timing(out: &mut BytesMut, timing: Option<Timing>) {
+    let Some(timing) = timing else { return };
+    out.put_u64_le(timing.term.get());
+    out.put_u64_le(timing.term_ms);
+    out.put_u8(u8::from(timing.age_ms.is_some()));
+    if let Some(age_ms) = timing.age_ms {
+        out.put_u64_le(age_ms);
     }
 }
 
@@ -306,15 +333,18 @@ impl Decoder<'_> {
             KIND_UPGRADE => Command::Upgrade {
                 format: self.format()?,
             },
-            KIND_CANCEL => Command::Cancel {
+            KIND_CANCEL | KIND_TIMED_CANCEL => Command::Cancel {
+                timing: self.timing(kind)?,
                 id: self.text("write id")?,
             },
-            KIND_IDEMPOTENT => {
+            KIND_IDEMPOTENT | KIND_TIMED_IDEMPOTENT => {
+                let timing = self.timing(kind)?;
                 let id = self.text("write id")?;
                 let kind = self.u8("kind")?;
                 Command::Idempotent {
                     id,
                     command: Box::new(self.body(kind)?),
+                    timing,
                 }
             }
             KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.read_new_token()?)),
@@ -346,6 +376,18 @@ impl Decoder<'_> {
             }
             kind => self.body(kind)?,
         })
+    }
+
+    /// The timing of a command, if its kind has one.
+    fn timing(&mut self, kind: u8) -> Result<Option<Timing>, DecodeError> {
+        if !matches!(kind, KIND_TIMED_IDEMPOTENT | KIND_TIMED_CANCEL) {
+            return Ok(None);
+        }
+        Ok(Some(Timing {
+            term: Term::new(self.u64("term")?),
+            term_ms: self.u64("time in the term")?,
+            age_ms: self.optional("age", |input| input.u64("age"))?,
+        }))
     }
 
     fn retention(&mut self) -> Result<Retention, DecodeError> {

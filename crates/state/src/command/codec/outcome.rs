@@ -84,6 +84,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
         Outcome::Cancelled
         | Outcome::Duplicate { .. }
         | Outcome::WriteIdConflict
+        | Outcome::WriteIdEvicted
         | Outcome::Token(_)
         | Outcome::Denied(_)
         | Outcome::Noop => out.put_u8(OUTCOME_CANCELLED),
