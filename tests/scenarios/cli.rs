@@ -625,3 +625,17 @@ fn log_follow_fails_over_from_a_partitioned_node() {
         "{lines}"
     );
 }
+
+#[test]
+fn all_pages_of_a_list_are_at_one_index() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    // The first page does not fit into a pipe, so the command reads the second one after the put.
+    let keys = (0..=1000).map(|number| (format!("k{number:04}"), "x".repeat(200).into()));
+    let keys: serde_json::Map<_, _> = keys.collect();
+    let body = serde_json::to_string(&keys).unwrap();
+    node.send(&post("/write", body)).expect_status(200);
+    let script = "bitacora list -o json | { read first; bitacora put k1000 changed >&2; tail -1; }";
+    let (last, _) = node.shell(script, 0);
+    assert!(last.contains("k1000") && last.contains("xxx"), "{last}");
+}

@@ -110,12 +110,17 @@ fn a_node_that_joins_has_no_backup_before_it_has_the_data() {
 }
 
 #[test]
-fn a_backup_without_a_majority_does_not_count_for_the_alert() {
+fn without_a_majority_a_snapshot_is_refused_and_a_stale_backup_does_not_count_for_the_alert() {
     let mut cluster = Cluster::start_with_fast_elections();
     cluster.wait_all_caught_up();
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     let node = &cluster.nodes[0];
-    node.send(&post("/v3/maintenance/snapshot", ""))
+    eventually("the node knows that it is alone", WAIT_TIMEOUT, || {
+        (!node.is_ready()).then_some(())
+    });
+    let snapshot = node.send(&post("/v3/maintenance/snapshot?timeout=1s", ""));
+    assert!(snapshot.status >= 500, "{snapshot}");
+    node.send(&get("/v1/backup?consistency=stale"))
         .expect_status(200);
     assert_eq!(node.metric(TIMESTAMP, ""), 0.0);
 }

@@ -194,3 +194,37 @@ fn a_hung_leader_leaves_only_a_few_writes_with_unknown_outcomes() {
     });
     cluster.nodes[leader].resume();
 }
+
+#[test]
+fn the_log_of_a_node_that_is_cut_off_is_shown_only_on_request() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    leader
+        .send(&put("/v1/kv/price?acks=all", "3"))
+        .expect_status(200);
+    follower.send(&get("/v1/kv/price")).expect_status(200);
+    inject(follower, &json!({ "kind": "disconnect", "for": "5m" }));
+    leader.send(&put("/v1/kv/price", "400")).expect_status(200);
+
+    for mode in ["price", "--from 1", "--follow"] {
+        // With a list of nodes, `--follow` looks for no other members.
+        let script =
+            format!("! bitacora log {mode} --timeout 1s --url $BITACORA_URL,$BITACORA_URL");
+        let (shown, error) = follower.shell(&script, 0);
+        assert_eq!(shown, "", "{mode}: {error}");
+    }
+    let stream = follower.send(&get(
+        "/v1/log?follow=true&consistency=linearizable&timeout=1s",
+    ));
+    assert!(stream.status >= 500, "{stream}");
+    let (stale, _) = follower.shell("bitacora log price --consistency stale", 0);
+    assert!(stale.contains("= 3") && !stale.contains("= 400"), "{stale}");
+    let both = format!(
+        "bitacora log price --url {},{}",
+        follower.url(),
+        leader.url()
+    );
+    let (current, _) = follower.shell(&both, 0);
+    assert!(current.contains("400"), "{current}");
+}

@@ -54,21 +54,24 @@ impl Client {
         self.send(&request).await?.json()
     }
 
-    /// All keys with a prefix and their values, in order.
+    /// All keys with a prefix and their values, in order, as they were at one index.
     ///
     /// # Errors
     /// Fails like [`Client::send`] if a page cannot be read.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Item>, Error> {
         let mut items = Vec::new();
         let mut cursor = None;
+        let mut at = None;
         loop {
             let request = Request::new(Method::GET, "/v1/kv")
                 .query("prefix", Some(prefix))
                 .query("limit", Some(PAGE_MAX))
                 .query("cursor", cursor)
+                .query("at", at)
                 .timeout(self.timeout);
             let page: Page = self.send(&request).await?.json()?;
             items.extend(page.items);
+            at = page.index;
             cursor = page.next_cursor;
             if cursor.is_none() {
                 return Ok(items);
@@ -190,7 +193,37 @@ fn parse_changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use axum::Router;
+    use axum::http::Uri;
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn all_pages_of_a_list_are_at_the_index_of_the_first() {
+        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([node.local_addr().unwrap()], Duration::from_mins(1)).unwrap();
+        let page = async |uri: Uri| {
+            let query = uri.query().unwrap();
+            let body = if !query.contains("cursor=b") {
+                r#"{"items":[{"key":"a","value":"old"}],"next_cursor":"b","index":7}"#
+            } else if query.contains("at=7") {
+                r#"{"items":[{"key":"b","value":"old"}],"index":7}"#
+            } else {
+                r#"{"items":[{"key":"b","value":"new"}],"index":8}"#
+            };
+            ([("bitacora-node", "node1")], body)
+        };
+        let node = axum::serve(node, Router::new().fallback(page));
+        let items = tokio::select! {
+            items = client.list("") => items.unwrap(),
+            _ = async { node.await } => panic!("the node ended"),
+        };
+        let values: Vec<_> = items.into_iter().filter_map(|item| item.value).collect();
+        assert_eq!(values, ["old", "old"]);
+    }
 
     #[test]
     fn a_watch_gives_one_change_after_the_other_each_with_its_index() {

@@ -521,10 +521,8 @@ impl Lister<'_> {
             if !text.is_empty() && !output::print_line(&text) {
                 self.left = 0;
             }
-            // An age would mean another index for each page.
-            if self.at.is_some() {
-                self.at = page.index.map(|index| index.to_string());
-            }
+            // The present, or an age, would mean another index for each page.
+            self.at = page.index.map(|index| index.to_string());
             cursor = page.next_cursor;
             if cursor.is_none() {
                 break;

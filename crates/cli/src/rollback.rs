@@ -14,8 +14,8 @@ use globset::Glob;
 use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
-use super::kv::{MOMENT, parse_prefix};
-use super::log::{ChangeFormat, format_record};
+use super::kv::{Consistency, MOMENT, parse_prefix};
+use super::log::{ChangeFormat, format_record, log_request};
 use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
@@ -150,7 +150,7 @@ fn filtered_reader<'a>(
 /// Shows the last record whose effect stays, so that a wrong `--to` is noticed. Errors are ignored:
 /// the record may be gone, or hidden from this client, and the rollback does not depend on it.
 async fn print_target(client: &Client, index: u64) {
-    let request = Request::new(Method::GET, "/v1/log")
+    let request = log_request(Consistency::Linearizable)
         .query("from", Some(index))
         .query("reverse", Some(true))
         .query("summary", Some(true))

@@ -18,19 +18,16 @@ use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
 use crate::api::service::transfer::{Aborted, ChunkSender, Transfer};
-use crate::store::{
-    CORRUPT_BACKUP_ADVICE, Consistency, Content, STREAM_READ_TIMEOUT, Store, StoreError,
-};
+use crate::store::{CORRUPT_BACKUP_ADVICE, Consistency, Content, STREAM_READ_TIMEOUT};
 
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
 
-/// Streams the state of this node as a snapshot file. See [`catch_up`] for how current it is.
+/// Streams a snapshot file that has every acknowledged write.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
     let Call { app, encoding, .. } = call.clone();
     let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
-    let is_current = catch_up(&call).await?;
-    call.access.revalidate(&app)?;
+    call.read_barrier().await?;
     app.store.check_undisputed()?;
     // This fails on a node that has not received the data of its cluster yet.
     let estimated_bytes = app.store.backup(Content::Keys)?.header.estimated_bytes();
@@ -44,7 +41,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
 
-    let frames = transfer.start(applied, estimated_bytes, is_current, move |sender| {
+    let frames = transfer.start(applied, estimated_bytes, true, move |sender| {
         let _memory = memory;
         let written = export.write(|remaining_bytes| {
             let responses = Responses {
@@ -71,39 +68,6 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     Ok(Reply::Encoded(
         ([(CONTENT_TYPE, encoding.content_type())], body).into_response(),
     ))
-}
-
-/// Waits until this node has every acknowledged write, and returns true.
-///
-/// Without a leader it returns false, and the snapshot has this node's state, as in etcd: a
-/// snapshot is needed most when the cluster is lost. That fails if the node knows that it lacks
-/// data.
-async fn catch_up(call: &Call) -> Result<bool, StoreError> {
-    let store = &call.app.store;
-    let deadline = call.deadline.min(Instant::now() + 2 * store.leader_lease());
-    let Err(error) = store
-        .read_barrier(Consistency::Linearizable, deadline)
-        .await
-    else {
-        return Ok(true);
-    };
-    let is_leaderless = match error {
-        StoreError::NoLeader | StoreError::NoQuorum | StoreError::NotLeader => true,
-        StoreError::ReadTimeout { .. } => !store.is_fresh(Some(store.leader_lease())),
-        _ => false,
-    };
-    if !is_leaderless || lacks_data(store) {
-        return Err(error);
-    }
-    tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
-    Ok(false)
-}
-
-fn lacks_data(store: &Store) -> bool {
-    let status = store.status();
-    status.applied < status.cluster_committed
-        || store.incoming_snapshot().is_some()
-        || store.describe_lost_entries().is_some()
 }
 
 /// Sends what is written to it as responses.

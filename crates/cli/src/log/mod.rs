@@ -16,7 +16,7 @@ pub(crate) use self::format::{ChangeFormat, format_record};
 use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::{MOMENT, WriteArgs, checked_key_path, parse_prefix};
+use super::kv::{Consistency, MOMENT, WriteArgs, checked_key_path, parse_prefix};
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat, Stream, shell_quote};
 
@@ -66,6 +66,9 @@ pub struct LogArgs {
     /// Stream new records as they are committed
     #[arg(long, short)]
     follow: bool,
+    /// Consistency level. During an outage, `stale` shows the records that one node has
+    #[arg(long, value_enum, default_value = "linearizable")]
+    consistency: Consistency,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -128,7 +131,10 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&first_page)? {
         return Ok(exit);
     }
-    let printed = pages.print().await?;
+    let printed = pages
+        .print()
+        .await
+        .inspect_err(|error| args.suggest_stale(error))?;
     if printed == Printed::StdoutClosed {
         return Ok(Exit::Ok);
     }
@@ -157,10 +163,28 @@ pub async fn print_log(args: LogArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// A request for records. Unlike a read of keys, it would be stale by default.
+pub(crate) fn log_request(consistency: Consistency) -> Request {
+    Request::new(Method::GET, "/v1/log").query("consistency", Some(consistency.as_str()))
+}
+
 impl LogArgs {
+    fn suggest_stale(&self, error: &Error) {
+        let is_outage = matches!(error, Error::Refused { .. }) && error.is_transient();
+        if is_outage
+            && self.consistency == Consistency::Linearizable
+            && self.client.output == OutputFormat::Table
+        {
+            output::print_stderr(
+                "bitacora: with --consistency stale you get the records of one node, which may \
+                 lack newer ones",
+            );
+        }
+    }
+
     fn request(&self, since: Option<&String>) -> Request {
         let is_summary = !self.diff && self.client.output == OutputFormat::Table;
-        let mut request = Request::new(Method::GET, "/v1/log");
+        let mut request = log_request(self.consistency).timeout(self.client.timeout);
         for (name, values) in [
             ("exclude", &self.exclude),
             ("kind", &self.kind),
@@ -224,7 +248,7 @@ struct Position {
     history_id: Option<String>,
 }
 
-/// Reads up to `--limit` records from one node.
+/// Reads up to `--limit` records.
 struct Pages<'a> {
     args: &'a LogArgs,
     client: Client,
@@ -300,7 +324,9 @@ impl<'a> Pages<'a> {
                 }
             }
             if left == 0 || self.from.is_none() {
-                warn_if_stale(&response);
+                if self.args.consistency == Consistency::Stale {
+                    warn_if_stale(&response);
+                }
                 break;
             }
         }
@@ -342,7 +368,7 @@ impl<'a> Pages<'a> {
     async fn next_page(&mut self, limit: u64) -> Result<Response, Error> {
         let response = self.client.send(&self.request(limit)).await?;
         // Stays at this node: another node may have fewer records, which would look like the end.
-        if self.client.urls().len() > 1 {
+        if self.args.consistency == Consistency::Stale && self.client.urls().len() > 1 {
             self.client = self
                 .client
                 .with_urls([&response.url], self.args.client.timeout)?;
@@ -441,18 +467,17 @@ async fn print_plan(request: &Request, args: &ClientArgs) -> Result<Exit, CliErr
 async fn last_write(key: &Key, args: &ClientArgs) -> Result<u64, CliError> {
     let client = args.client()?;
     let name = key.to_string_lossy();
-    let Some(index) = last_change(key, args).await? else {
+    let record = match last_change(key, args).await? {
+        Some(index) => find_record(&client, key, index).await?,
+        None => None,
+    };
+    let Some(record) = record else {
         return Err(CliError::NotFound(format!(
             "the history has no change of {name:?}. Of a deleted key it keeps only recent changes"
         )));
     };
-    let others = if let Some(record) = find_record(&client, key, index).await? {
-        record.other_keys.unwrap_or_default()
-    } else {
-        // That node lags. The plan is never stale, but fails if one of the keys has changed since.
-        let plan: UndoPlan = client.send(&plan_request(index, args)).await?.json()?;
-        (plan.changes.len() as u64).saturating_sub(1)
-    };
+    let index = record.index;
+    let others = record.other_keys.unwrap_or_default();
     if others == 0 {
         return Ok(index);
     }
@@ -481,13 +506,13 @@ pub(crate) async fn last_change(key: &Key, args: &ClientArgs) -> Result<Option<u
     Ok(history.changes.first().and_then(|change| change.index))
 }
 
-/// The summary of the record `index`, with its change of `key`; `None` if the node lacks it.
+/// The summary of the record `index`, with its change of `key`; `None` if the history lacks it.
 pub(crate) async fn find_record(
     client: &Client,
     key: &Key,
     index: u64,
 ) -> Result<Option<Record>, Error> {
-    let request = Request::new(Method::GET, "/v1/log")
+    let request = log_request(Consistency::Linearizable)
         .query("key", Some(key.to_string_lossy()))
         .query("from", Some(index))
         .query("partial", Some(true))

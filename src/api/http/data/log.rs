@@ -29,7 +29,7 @@ use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind, Params};
 use crate::api::service::feed::{self, Chunks, Feed, Replay};
 use crate::api::service::read;
-use crate::store::{StateView, StoreError, Subscriber, SubscriptionId, Topic};
+use crate::store::{Consistency, StateView, StoreError, Subscriber, SubscriptionId, Topic};
 
 /// Records in one page of a stream.
 const FOLLOW_PAGE_LEN: usize = 256;
@@ -102,6 +102,11 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         ParamKind::Flag(false),
         "Whether new records follow; `limit` is ignored.",
     ),
+    Param::new(
+        "consistency",
+        ParamKind::Text("Consistency", Some("stale")),
+        "`linearizable`: the node first gets every record that was acknowledged before the request.",
+    ),
     framing::MAX_STALENESS,
     framing::HISTORY_ID,
     params::TIMEOUT,
@@ -135,6 +140,7 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         Order::OldestFirst
     };
     let follow = params.flag("follow", false)?;
+    let consistency = params.consistency_or(Consistency::Stale)?;
     let max_staleness = framing::take_max_staleness(params)?;
     let has_until = params.len_of("until") > 0;
     if follow && (order == Order::NewestFirst || has_until || feed.coverage == Coverage::Partial) {
@@ -144,6 +150,9 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         ));
     }
 
+    if consistency == Consistency::Linearizable {
+        read::barrier(&feed.app, &context.access, consistency, context.deadline).await?;
+    }
     if follow {
         feed.app.store.wait_for_known_staleness().await;
     }
