@@ -4,7 +4,7 @@ from ._async import AsyncClient, AsyncTransaction, connect_async
 from ._errors import Conflict, Error, InvalidValue, LockLost, NotAllowed, NotApplied, Unknown
 from ._sessions import Lease, Lock
 from ._sync import Client, Transaction, connect
-from ._values import Ack, At, Change, Item, Receipt, Record, Value, Version
+from ._values import Ack, At, Change, Item, Receipt, Record, Unreadable, Value, Version
 
 __all__ = [
     "Ack",
@@ -26,6 +26,7 @@ __all__ = [
     "Record",
     "Transaction",
     "Unknown",
+    "Unreadable",
     "Value",
     "Version",
     "connect",

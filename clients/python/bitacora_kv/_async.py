@@ -100,7 +100,7 @@ class AsyncClient:
     async def items(
         self, prefix: str = "", *, stale: bool = False, at: At | None = None
     ) -> AsyncIterator[tuple[str, Any]]:
-        """Return all keys with a prefix and their values, in order."""
+        """Return all keys with a prefix and their values at one index, in order."""
         async for found in self._pages(partial(self._cluster.items, prefix, stale=stale, at=at)):
             yield found.key, found.value
 

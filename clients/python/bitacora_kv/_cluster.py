@@ -4,7 +4,6 @@ An operation is a generator: it yields requests, is sent the replies, and return
 `_sync` and `_async` send the requests.
 """
 
-import base64
 import copy
 import itertools
 import json
@@ -59,6 +58,12 @@ ERROR_TYPES = {
     "undo_refused": Conflict,
 }
 """Subclasses of `NotApplied`, by error code."""
+SETTLING_STATUSES = (404, 409, 412, 422)
+"""An error with one of these holds for all attempts of a write, because it comes from the log."""
+EVICTED = "idempotency_key_evicted"
+"""The error code if the cluster may have forgotten an earlier attempt."""
+AGE_HEADER = "Bitacora-Write-Age-Ms"
+WRITE_PATH = re.compile(r"/v1/writes/[0-9a-f]{32}\.(?P<unix_ms>[0-9]+)")
 PAGE_SIZE = 1000
 """Keys per response."""
 MESSAGE_MAX_BYTES = 255
@@ -94,7 +99,7 @@ class Reply:
     was_sent: bool = True
     """The node may have received the request."""
     page: Json | None = None
-    """Of a page of the log: `next_index` and `has_more`."""
+    """Of a page of the log: `index`, `next_index` and `has_more`."""
 
     def document(self) -> Json | None:
         """Return the JSON object of a node. A proxy or another program gives None."""
@@ -117,6 +122,38 @@ class Reply:
         # If the outcome is unknown, `detail` explains how to retry, which the client does itself.
         text = "title" if document.get("outcome") == "unknown" else "detail"
         return self.why or str(document.get(text, foreign))
+
+
+def boot_time() -> float:
+    """Return monotonic seconds, including time suspended if the platform supports it."""
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.monotonic()
+
+
+class WritePath(str):
+    """The path of a write. Its id ends with the time at which it began, for other processes."""
+
+    started: float
+    """The same time by `boot_time`, which nobody can set back."""
+
+    @classmethod
+    def begin(cls) -> "WritePath":
+        """Return the path of a new write."""
+        path = cls(f"/v1/writes/{uuid.uuid4().hex}.{int(time.time() * 1000)}")
+        path.started = boot_time()
+        return path
+
+
+def write_age_ms(write: str, delay: float = 0.0) -> int | None:
+    """Return how old a write is in `delay` seconds. None if no clock can say."""
+    ages = []
+    if found := WRITE_PATH.fullmatch(write):
+        ages.append(time.time() - int(found["unix_ms"]) / 1000)
+    if isinstance(write, WritePath):
+        ages.append(boot_time() - write.started)
+    age = max(ages, default=-1.0)
+    return None if age < 0 else int((age + delay) * 1000)
 
 
 Steps: TypeAlias = Generator[Request, Reply, T]
@@ -170,16 +207,20 @@ class Cluster:
         *,
         headers: Mapping[str, str] | None = None,
         is_write: bool = False,
+        cancels: str | None = None,
         attempt_timeout: float | None = None,
         delay: float = 0.0,
     ) -> Steps[Json]:
         """Try each node in turn until one serves the request.
 
         All attempts of a write have the same `Idempotency-Key`, so it is applied only once.
+        `cancels` is the path of the write that the request cancels.
         """
         deadline = time.monotonic() + delay + self.timeout
-        write = uuid.uuid4().hex
-        headers = {**(headers or {}), **({"Idempotency-Key": write} if is_write else {})}
+        write = cancels or WritePath.begin()
+        headers = dict(headers or {})
+        if is_write:
+            headers["Idempotency-Key"] = write.rpartition("/")[2]
         if self._message and method != "GET":
             headers["Bitacora-Message"] = self._message
         is_adaptive, attempt_timeout = (
@@ -198,6 +239,9 @@ class Cluster:
             limits = {"timeout": f"{int(wait * 900)}ms"}
             target = f"{url}{path}?{urlencode({**(query or {}), **limits})}"
             started = time.monotonic() + delay
+            age_ms = write_age_ms(write, delay) if may_be_applied or cancels else None
+            if age_ms is not None:
+                headers = headers | {AGE_HEADER: str(age_ms)}
             reply = yield Request(method, target, headers, body, wait, delay)
             now, response = time.monotonic(), reply.document()
             if response is not None and is_adaptive:
@@ -207,12 +251,19 @@ class Cluster:
             failures[url] = reply.reason()
             was_reached |= reply.was_sent
             if response is None:
-                may_be_applied |= is_write and reply.was_sent
+                # A proxy may have sent the request on, unless it says that the request is wrong.
+                is_refused = 400 <= reply.status < 500
+                may_be_applied |= is_write and reply.was_sent and not is_refused
+            elif is_write and response.get("outcome") == "applied":
+                return dict(response["receipt"])
+            elif response.get("code") == EVICTED:
+                raise Unknown(str(response.get("detail")), write)
             else:
-                is_unknown = reply.status >= 500 and response.get("outcome") != "not_applied"
-                may_be_applied |= is_write and is_unknown
-                # These come from the log, so every node returns the same response.
-                is_decided = reply.status in (404, 409, 412, 422)
+                outcome = response.get(
+                    "outcome", "not_applied" if reply.status < 500 else "unknown"
+                )
+                may_be_applied |= is_write and outcome != "not_applied"
+                is_decided = reply.status in SETTLING_STATUSES
                 is_final = (reply.status < 500 and reply.status != 408) or reply.status == 507
                 kind = ERROR_TYPES.get(str(response.get("code")), NotApplied)
                 if is_decided or (is_final and not may_be_applied):
@@ -238,12 +289,11 @@ class Cluster:
             if self.urls == LOCAL and not was_reached:
                 advice = "Start three nodes with `bitacora up`"
             raise NotApplied(f"no node could serve the request {late}{result}. {advice}.{reasons}")
-        path = f"/v1/writes/{write}"
         raise Unknown(
             f"the write may have been applied, or may still be: no confirmation {late}. Before "
-            f"you write it again, call kv.cancel({path!r}). If this returns True, the write was "
+            f"you write it again, call kv.cancel({write!r}). If this returns True, the write was "
             f"not applied and never will be.{reasons}",
-            path,
+            write,
         )
 
     def read(self, key: str, at: At | None = None, stale: bool = False) -> Steps[tuple[Item, int]]:
@@ -264,12 +314,12 @@ class Cluster:
         at: At | None,
         keys_only: bool = False,
     ) -> Steps[Page[Item]]:
-        """Read some of the keys with a prefix. With `at`, all pages have the index of the first."""
+        """Read some of the keys with a prefix. All pages have the index of the first."""
         start, at = cursor or ("", at)
         query = {"prefix": key_bytes(prefix), "limit": PAGE_SIZE, "cursor": start}
         query |= {"keys_only": str(keys_only).lower(), **read_query(stale, at)}
         response = yield from self.request("GET", "/v1/kv", query)
-        start, at = response["next_cursor"], None if at is None else response["index"]
+        start, at = response["next_cursor"], response["index"]
         return [item(found) for found in response["items"]], None if start is None else (start, at)
 
     def history(self, key: str, before: int | None) -> Steps[Page[Version]]:
@@ -278,22 +328,18 @@ class Cluster:
         response = yield from self.request("GET", f"/v1/history/{quote_key(key)}", query)
         return [version(it) for it in response["changes"]], response["next_before"]
 
-    def records(self, query: Json, start: int | None) -> Steps[Page[Record]]:
-        """Read some of the records that `query` selects, the oldest first."""
-        # The node that serves this read has all records so far, and gets the next request.
-        prefix = query["prefix"] or (yield from self._readable_prefix())
-        yield from self.request(
-            "GET", "/v1/kv", {"prefix": prefix, "limit": 1, "keys_only": "true"}
-        )
-        query = query | {"limit": PAGE_SIZE} | ({} if start is None else {"from": start})
+    def records(self, query: Json, cursor: tuple[int, int] | None) -> Steps[Page[Record]]:
+        """Read some of the records that `query` selects, up to the index of the first page."""
+        query = query | {"limit": PAGE_SIZE, "consistency": "linearizable"}
+        if cursor is not None:
+            # As an age, `since` would move on, and skip records.
+            query.pop("since", None)
+            query["from"] = cursor[0]
         response = yield from self.request("GET", "/v1/log", query)
-        records = [record(line) for line in response["lines"]]
-        return records, response["next_index"] if response["has_more"] else None
-
-    def _readable_prefix(self) -> Steps[bytes]:
-        token = yield from self.request("GET", "/v1/token")
-        prefix = (token.get("read") or [""])[0]
-        return prefix.encode() if isinstance(prefix, str) else base64.b64decode(prefix["base64"])
+        last = response["index"] if cursor is None else cursor[1]
+        records = [record(line) for line in response["lines"] if line["index"] <= last]
+        has_more = response["has_more"] and response["next_index"] <= last
+        return records, (response["next_index"], last) if has_more else None
 
     def commit(self, conditions: list[Json], operations: list[Json]) -> Steps[Json]:
         """Apply all operations if all conditions hold. Return the receipt."""
@@ -356,9 +402,18 @@ class Cluster:
     def cancel(self, write: str) -> Steps[bool]:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""
         try:
-            response = yield from self.request("POST", f"{write}/cancel")
+            response = yield from self.request("POST", f"{write}/cancel", cancels=write)
         except NotApplied as error:
             raise Unknown(f"the write may still have been applied: {error}", write) from error
+        # Only now does the age include the time that the request was on its way.
+        age_ms, certain_ms = write_age_ms(write), response.get("certain_within_ms")
+        if certain_ms is not None and (age_ms is None or age_ms >= certain_ms):
+            raise Unknown(
+                "the write will not be applied from now on, but may have been applied more than "
+                f"{certain_ms} ms ago: the cluster has forgotten older writes. Read its keys or "
+                "the log to find out",
+                write,
+            )
         # A transaction is `applied` also if its conditions were false. Then it changed nothing.
         return response["state"] != "applied" or response.get("succeeded") is False
 

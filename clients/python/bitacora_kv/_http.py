@@ -123,7 +123,8 @@ def reply(response: httpx.Response) -> Reply:
     page = None
     if "bitacora-next-index" in headers:
         page = {
-            "next_index": headers["bitacora-next-index"],
+            "index": int(headers.get("bitacora-index", 0)),
+            "next_index": int(headers["bitacora-next-index"]),
             "has_more": headers.get("bitacora-has-more") == "true",
         }
     return Reply(response.status_code, response.content, "bitacora-node" in headers, page=page)

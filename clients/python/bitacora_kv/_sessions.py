@@ -18,6 +18,7 @@ from ._cluster import (
     Reply,
     Request,
     Steps,
+    boot_time,
     index_condition,
     milliseconds,
     quote_key,
@@ -81,13 +82,6 @@ class Draft:
             yield from self._cluster.commit(conditions, list(self._written.values()))
 
 
-def _now() -> float:
-    """Return monotonic seconds, including time suspended if the platform supports it."""
-    if hasattr(time, "CLOCK_BOOTTIME"):
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    return time.monotonic()
-
-
 class Lease:
     """A lease. Its keys are deleted when it is revoked, or gets no keep-alive within its TTL."""
 
@@ -101,10 +95,10 @@ class Lease:
     @property
     def lost(self) -> bool:
         """Whether it may have expired. Then another client may hold its lock."""
-        return _now() >= self._valid_until
+        return boot_time() >= self._valid_until
 
     def _take(self) -> Steps[None]:
-        sent_at, body = _now(), json.dumps({"ttl": milliseconds(self._ttl)}).encode()
+        sent_at, body = boot_time(), json.dumps({"ttl": milliseconds(self._ttl)}).encode()
         self.id = (yield from self._cluster.request("POST", "/v1/leases", body=body))["lease"]
         self._renewed(sent_at)
 
@@ -113,7 +107,7 @@ class Lease:
         self._valid_until = sent_at + self._ttl * 0.9
 
     def _keep_alive(self, delay: float = 0.0) -> Steps[None]:
-        sent_at, path = _now() + delay, f"/v1/leases/{self.id}/keepalive"
+        sent_at, path = boot_time() + delay, f"/v1/leases/{self.id}/keepalive"
         # Always a short timeout: the lease may expire while one node hangs.
         yield from self._cluster.request("POST", path, attempt_timeout=PATIENCE, delay=delay)
         self._renewed(sent_at)
@@ -301,8 +295,8 @@ class Feed(Generic[E]):
                 self._next = None
             elif self._forgotten >= len(self._cluster.urls):
                 raise NotApplied(
-                    f"the changes from index {self._next} on are no longer kept. A watch "
-                    "without from_index starts with the current keys",
+                    f"the changes from index {self._next} on are no longer kept: {reply.reason()}. "
+                    "In Python, a watch without from_index starts with the current keys",
                     FORGOTTEN,
                 )
         elif problem.get("code") == "bad_parameter":

@@ -131,7 +131,8 @@ class Client:
     def cancel(self, write: str) -> bool:
         """Make sure that a write does not happen later. Return whether it has changed nothing.
 
-        `write` comes from `Unknown.write`.
+        `write` comes from `Unknown.write`. The error is `Unknown` again if the cluster may have
+        forgotten the write.
         """
         return self._run(self._cluster.cancel(write))
 
@@ -143,7 +144,7 @@ class Client:
     def items(
         self, prefix: str = "", *, stale: bool = False, at: At | None = None
     ) -> Iterator[tuple[str, Any]]:
-        """Return all keys with a prefix and their values, in order."""
+        """Return all keys with a prefix and their values at one index, in order."""
         found = self._pages(partial(self._cluster.items, prefix, stale=stale, at=at))
         return ((item.key, item.value) for item in found)
 

@@ -8,6 +8,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
+from enum import Enum
 from typing import Any, TypeAlias
 
 from ._errors import InvalidValue
@@ -20,12 +21,22 @@ At: TypeAlias = int | datetime | timedelta
 TEXT_TYPES = ("text/", "application/yaml", "application/toml")
 
 
+class Unreadable(Enum):
+    """Stands for a former value that a node cannot return. It cannot be written."""
+
+    ERASED = "erased"
+    """An administrator has erased it."""
+    DAMAGED = "damaged"
+    """This node cannot read it from its disk. Another one may."""
+
+
 @dataclass(frozen=True, repr=False)
 class Item:
     """A key at one moment. For a missing or deleted key, `exists` is false and `value` is None.
 
     Reading `value` raises `InvalidValue` if it should be JSON and does not parse. So such a value
-    does not keep you from reading the other items of a history or a log.
+    does not keep you from reading the other items of a history or a log. There, `value` may also be
+    `Unreadable`.
     """
 
     key: str
@@ -77,6 +88,8 @@ class Record:
     """The reason that the author has given."""
     undoes: int | None = None
     """Of an `undo`: the index that it reverts."""
+    until: int | None = None
+    """The last index that a `restore` has brought back, or a `discard` or `retention` removes."""
 
 
 @dataclass(frozen=True)
@@ -163,8 +176,10 @@ def item(document: Json, index: int = 0) -> Item:
     if document.get("op") == "delete":
         return Item(key, None, index, exists=False)
     index = document.get("modify_index", index)
-    if document.get("damaged") or document.get("erased"):
-        return Item(key, None, index)
+    if document.get("erased"):
+        return Item(key, Unreadable.ERASED, index)
+    if document.get("damaged"):
+        return Item(key, Unreadable.DAMAGED, index)
     try:
         value = _decode(_data(document, "value"), document.get("content_type", ""))
     except (ValueError, RecursionError) as error:
@@ -187,6 +202,7 @@ def record(document: Json) -> Record:
         changes,
         document.get("message"),
         document.get("undoes"),
+        document.get("until"),
     )
 
 

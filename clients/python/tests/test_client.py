@@ -307,6 +307,29 @@ def test_the_records_say_who_has_changed_a_key_and_why(
         kv.with_message("a\nb")
 
 
+def test_all_pages_are_at_the_index_of_the_first(
+    kv: Client, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("bitacora_kv._cluster.PAGE_SIZE", 1)
+    first = kv.put("account/a", 10).index
+    last = kv.put("account/b", 10).index
+    items, records = kv.items("account/"), kv.records("account/", since=first)
+    assert (next(items), next(records).index) == (("account/a", 10), first)
+    kv["account/b"] = 20
+    assert list(items) == [("account/b", 10)]
+    assert [it.index for it in records if it.outcome == "applied"] == [last]
+
+    async def read_while_it_changes() -> list[Value]:
+        values = []
+        async with bitacora_kv.connect_async(cluster.urls, timeout=TIMEOUT_S) as other:
+            async for _, value in other.items("account/"):
+                values.append(value)
+                await other.put("account/b", 30)
+        return values
+
+    assert asyncio.run(read_while_it_changes()) == [10, 20]
+
+
 def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> None:
     async def change(t: bitacora_kv.AsyncTransaction) -> str:
         t["a"] = await t.get("a") + 1

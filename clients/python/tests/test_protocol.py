@@ -19,12 +19,14 @@ from bitacora_kv import (
     NotAllowed,
     NotApplied,
     Unknown,
+    Unreadable,
     _cluster,
     _sessions,
     connect,
     connect_async,
 )
-from bitacora_kv._cluster import Cluster, Reply, Request, Steps
+from bitacora_kv._cluster import AGE_HEADER, Cluster, Reply, Request, Steps
+from bitacora_kv._values import item, record
 
 URLS = ["http://a", "http://b", "http://c"]
 SILENT = Reply(why="no answer in time")
@@ -45,9 +47,11 @@ class Run:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
         self.suspended = 0.0
+        self.epoch = 1_800_000_000.0
         self.requests: list[Request] = []
         clocks = SimpleNamespace(
             monotonic=lambda: self.now,
+            time=lambda: self.epoch + self.now,
             CLOCK_BOOTTIME=7,
             clock_gettime=lambda _: self.now + self.suspended,
         )
@@ -131,6 +135,95 @@ def test_a_write_can_be_cancelled_and_stays_unknown_if_no_node_responds(run: Run
     with pytest.raises(Unknown, match="may still have been applied") as unknown:
         cancel(UNREACHABLE)
     assert unknown.value.write == "/v1/writes/w"
+
+
+TABLE = json.loads((Path(__file__).parents[3] / "tests/data/write-outcome-cases.json").read_text())
+
+
+def table_reply(described: dict[str, Any]) -> Reply:
+    body = described.get("problem") or described.get("receipt")
+    return response(described["status"], **body) if body else Reply(described["status"], b"<html>")
+
+
+@pytest.mark.parametrize("column", ["alone", "after_doubt"])
+@pytest.mark.parametrize("case", TABLE["cases"], ids=lambda case: case["name"])
+def test_a_write_has_the_outcomes_of_the_shared_cases(
+    run: Run, case: dict[str, Any], column: str
+) -> None:
+    attempts = [case["response"]] if column == "alone" else [TABLE["doubt"], case["response"]]
+    replies = [table_reply(it) for it in [*attempts, TABLE["end"]]]
+    try:
+        run(Cluster(URLS, 10).put("k", 1, None, None, None), lambda turn: replies[turn - 1])
+        outcome = "applied"
+    except NotApplied:
+        outcome = "not_applied"
+    except Unknown:
+        outcome = "unknown"
+    assert outcome == case[column]
+    first, *retries = [AGE_HEADER in request.headers for request in run.requests]
+    is_in_doubt = column == "after_doubt" or case["alone"] == "unknown"
+    assert (first, retries) == (False, [is_in_doubt] * len(retries))
+    if case["ends_retries"]:
+        assert len(run.requests) == len(attempts)
+
+
+def lost_write(run: Run) -> str:
+    """Return the path of a write that began a minute ago."""
+    with pytest.raises(Unknown) as unknown:
+        run(Cluster(URLS, 10).delete("k"), lambda _: SILENT)
+    assert run.requests[1].headers[AGE_HEADER] == "500"
+    run.now = 60
+    return unknown.value.write
+
+
+def test_a_cancel_names_the_age_of_its_write_by_the_clock_that_shows_more(run: Run) -> None:
+    def age(write: str) -> str | None:
+        run(Cluster(URLS, 10).cancel(write), lambda _: response(200, state="cancelled"))
+        run.now = 60
+        return run.requests[-1].headers.get(AGE_HEADER)
+
+    write = lost_write(run)
+    stored = json.loads(json.dumps(write))
+    assert (age(write), age(stored), age("/v1/writes/other")) == ("60000", "60000", None)
+    run.epoch -= 3600
+    run.suspended = 5
+    assert (age(write), age(stored)) == ("65000", None)
+
+
+def test_a_cancel_is_unknown_if_the_cluster_may_have_forgotten_the_write(run: Run) -> None:
+    def cancel(write: str, reply: Reply, delay: float = 0.0) -> bool:
+        def late(_: int) -> Reply:
+            run.now += delay
+            return reply
+
+        return bool(run(Cluster(URLS, 10).cancel(write), late))
+
+    write = lost_write(run)
+    certain = response(200, state="cancelled", certain_within_ms=65_000)
+    assert cancel(write, certain)
+    with pytest.raises(Unknown, match="more than 65000 ms ago"):
+        cancel("/v1/writes/other", certain)
+    with pytest.raises(Unknown, match="more than 65000 ms ago"):
+        cancel(write, certain, delay=6)
+    evicted = response(410, code="idempotency_key_evicted", outcome="unknown", detail="evicted")
+    with pytest.raises(Unknown, match="evicted"):
+        cancel(write, evicted)
+
+
+def test_an_erased_or_damaged_value_is_not_null_and_cannot_be_written(run: Run) -> None:
+    assert item({"key": "k", "damaged": True}).value is Unreadable.DAMAGED
+    erased = item({"key": "k", "erased": True})
+    assert (erased.value, erased.exists) == (Unreadable.ERASED, True)
+    with pytest.raises(TypeError, match="Unreadable"):
+        run(Cluster(URLS, 10).put("k", erased.value, None, None, None), lambda _: DONE)
+
+
+def test_the_log_explains_a_restore() -> None:
+    log = _sessions.Log(Cluster(["http://a"], 10), "", 9)
+    with pytest.raises(NotApplied, match="the cluster was restored without them"):
+        log.ended(response(410, code="compacted", detail="the cluster was restored without them"))
+    header = {"index": 1000, "time_ms": 1, "author": "system:cluster", "outcome": "applied"}
+    assert record(header | {"kind": "restore", "until": 7}).until == 7
 
 
 def test_a_key_that_is_no_text_and_an_amount_that_is_not_whole_are_type_errors() -> None:
