@@ -156,7 +156,7 @@ export function WriteDialog(props: WriteDialogProps) {
     const footer = (
         <>
             <ErrorNotice problem={problem} isWrite />
-            {problem?.outcome === 'unknown' && (
+            {problem?.outcome === 'unknown' && problem.code !== 'idempotency_key_evicted' && (
                 <p class="hint">
                     {t(
                         'You can send it again from this dialog: it takes effect only once.',

@@ -2,7 +2,7 @@
 
 import { useState } from 'preact/hooks';
 import { fetchJson, isTransient, lines, send, sleep, toProblem } from '../lib/api';
-import { untilAborted, usePolling, withTimeout } from '../lib/api';
+import { mayBeStale, STALE_MS, untilAborted, usePolling, withTimeout } from '../lib/api';
 import { type Bytes, compareBytes, decodeKey } from '../lib/bytes';
 import { type Query, toQuery } from '../lib/location';
 import type { Scope } from '../lib/session';
@@ -10,8 +10,6 @@ import type { Item, Page } from '../lib/types';
 
 /** The minimum interval between reloads, regardless of the write rate. */
 const POLL_INTERVAL_MS = 1000;
-/** Data this stale triggers a warning. */
-const STALE_MS = 2000;
 const PAGE_MAX = 1000;
 
 const listPath = (query: Query) => `/v1/kv?${toQuery(query)}`;
@@ -29,8 +27,7 @@ async function readBest(query: Query, signal: AbortSignal) {
     }
     const path = listPath({ ...query, consistency: 'stale' });
     const response = await send({ path }, withTimeout(signal));
-    const age = Number(response.headers.get('Bitacora-Staleness-Ms') ?? Infinity);
-    return { page: (await response.json()) as Page, isStale: age > STALE_MS };
+    return { page: (await response.json()) as Page, isStale: mayBeStale(response) };
 }
 
 /** Also returns if the watch fails. The next read then reports the reason, if it persists. */

@@ -39,13 +39,15 @@ export async function failOver<T>(
 /** A little longer than a node waits for a membership change. */
 const TIMEOUT_MS = 12_000;
 const RETRY_MS = 2000;
+/** Data this stale triggers a warning. */
+export const STALE_MS = 2000;
 /** A stream has a bookmark every 5 s. */
 const IDLE_TIMEOUT_MS = 8000;
 /** A write is retried this long, which is enough for an election and a failover of the UI. */
 const WRITE_DEADLINE_MS = 15_000;
 const WRITE_RETRY_MS = 500;
 /** An error with one of these holds for all attempts of a write, because it comes from the log. */
-const CONCLUSIVE_STATUSES = [404, 409, 412, 422];
+const SETTLING_STATUSES = [404, 409, 412, 422];
 const INSUFFICIENT_STORAGE = 507;
 
 export interface Request {
@@ -68,6 +70,8 @@ export interface Problem {
     outcome?: 'not_applied' | 'unknown' | 'applied';
     /** With `compacted`: where the history begins. */
     first_index?: number;
+    /** With the outcome `applied`. */
+    receipt?: unknown;
 }
 
 class ApiError extends Error {
@@ -111,6 +115,10 @@ export async function send(request: Request, signal = AbortSignal.timeout(TIMEOU
     throw new ApiError({ detail, ...(await response.json().catch(() => ({}))), status });
 }
 
+/** Whether the node that has sent a response may lack recent writes. */
+export const mayBeStale = (response: Response) =>
+    Number(response.headers.get('Bitacora-Staleness-Ms') ?? Infinity) > STALE_MS;
+
 export async function fetchJson<T>(request: Request, signal?: AbortSignal): Promise<T> {
     return (await send(request, signal)).json();
 }
@@ -118,6 +126,8 @@ export async function fetchJson<T>(request: Request, signal?: AbortSignal): Prom
 /** A write that takes effect at most once, however often it is sent. */
 export class IdempotentWrite {
     private readonly id = toHex(crypto.getRandomValues(new Uint8Array(16))).replaceAll(' ', '');
+    /** By both clocks: the monotonic one may stop during a suspend, and the other be set back. */
+    private readonly started = { monotonic: performance.now(), wall: Date.now() };
     /** Whether an attempt may have been applied. */
     isInDoubt = false;
 
@@ -125,24 +135,42 @@ export class IdempotentWrite {
 
     /** Retries transient errors. The outcome of its error is that of all attempts. */
     async send<T>(message: string): Promise<T> {
-        const request = { ...this.request, message, headers: { 'Idempotency-Key': this.id } };
         const deadline = Date.now() + WRITE_DEADLINE_MS;
         for (;;) {
             try {
+                const request = { ...this.request, message, headers: this.headers() };
                 const receipt = await fetchJson<T>(request);
                 this.isInDoubt = false;
                 return receipt;
             } catch (error) {
                 const problem = this.addFailure(toProblem(error));
+                if (problem.outcome === 'applied') return problem.receipt as T;
                 if (!isTransient(problem) || Date.now() > deadline) throw new ApiError(problem);
             }
             await sleep(WRITE_RETRY_MS);
         }
     }
 
+    private headers() {
+        const headers: Record<string, string> = { 'Idempotency-Key': this.id };
+        if (this.isInDoubt) {
+            const { monotonic, wall } = this.started;
+            const age = Math.max(performance.now() - monotonic, Date.now() - wall);
+            headers['Bitacora-Write-Age-Ms'] = String(Math.ceil(age));
+        }
+        return headers;
+    }
+
     private addFailure(problem: Problem): Problem {
-        if (CONCLUSIVE_STATUSES.includes(problem.status)) this.isInDoubt = false;
-        else if (isTransient(problem) && problem.outcome !== 'not_applied') this.isInDoubt = true;
+        const { status, code } = problem;
+        const isRefused = status >= 400 && status < 500;
+        const outcome = problem.outcome ?? (isRefused ? 'not_applied' : 'unknown');
+        // A response without a code is from a proxy, which knows nothing of earlier attempts.
+        if (outcome === 'applied' || (code && SETTLING_STATUSES.includes(status))) {
+            this.isInDoubt = false;
+            return { ...problem, outcome };
+        }
+        if (outcome !== 'not_applied') this.isInDoubt = true;
         return { ...problem, outcome: this.isInDoubt ? 'unknown' : 'not_applied' };
     }
 }

@@ -1,7 +1,8 @@
 // The logbook: who changed what, when and why, the newest first.
 
-import { ErrorNotice, Field, KeyName, Loading, Select } from '../components/controls';
+import { Field, KeyName, Loading, Select } from '../components/controls';
 import { Title } from '../components/page';
+import { ReadNotices } from '../keys/parts';
 import { send, useLoad } from '../lib/api';
 import { t } from '../lib/i18n';
 import { currentParams, indexParam, type Params, replaceHash } from '../lib/location';
@@ -69,10 +70,10 @@ export function Log() {
 }
 
 function Records({ filter, from }: { filter: Params; from?: number }) {
-    const { records, older, problem } = useFollowedRecords({ ...filter, from });
+    const { records, older, problem, isStale } = useFollowedRecords({ ...filter, from });
     return (
         <div class="stack">
-            <ErrorNotice problem={problem} />
+            <ReadNotices problem={problem} isStale={isStale} />
             <div class="box" hidden={!records && Boolean(problem)}>
                 {!records && <Loading />}
                 {records?.length === 0 && (

@@ -1,7 +1,7 @@
 // Reads the log, the newest record first.
 
 import { useState } from 'preact/hooks';
-import { send, sleep, useLoad, usePolling, withTimeout } from '../lib/api';
+import { mayBeStale, send, sleep, useLoad, usePolling, withTimeout } from '../lib/api';
 import type { Bytes } from '../lib/bytes';
 import { type Query, toQuery } from '../lib/location';
 import type { LogRecord } from '../lib/types';
@@ -24,6 +24,7 @@ export async function readRecords(
     let older: number | undefined;
     let applied: number | undefined;
     let historyId: string | null = null;
+    let isStale = false;
     for (let page = 0; page < PAGES_MAX && records.length < limit; page++) {
         const bounds = {
             limit: Math.min(limit - records.length, 1000),
@@ -35,11 +36,12 @@ export async function readRecords(
         records.push(...lines.map((line) => JSON.parse(line)).filter(isWanted));
         applied ??= Number(response.headers.get('Bitacora-Index'));
         historyId ??= response.headers.get('Bitacora-History-Id');
+        isStale ||= mayBeStale(response);
         const next = response.headers.get('Bitacora-Next-Index');
         older = next === null ? undefined : Number(next);
         if (older === undefined) break;
     }
-    return { records, older, applied: applied ?? 0, historyId };
+    return { records, older, applied: applied ?? 0, historyId, isStale };
 }
 
 /** The newest records that have changed keys. Without a scope, the log has other kinds too. */
@@ -68,7 +70,11 @@ export function useSummary(index: number, key?: Bytes) {
 
 /** One page. The newest one is polled for the records that were added since. */
 export function useFollowedRecords(filter: Query) {
-    const [found, setFound] = useState<{ records: LogRecord[]; older?: number }>();
+    const [found, setFound] = useState<{
+        records: LogRecord[];
+        older?: number;
+        isStale: boolean;
+    }>();
     const poll = async (signal: AbortSignal, onSuccess: () => void) => {
         await sleep(toQuery(filter) ? DEBOUNCE_MS : 0);
         let shown = await readRecords(filter, ROWS_SHOWN, signal);
