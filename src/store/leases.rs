@@ -465,26 +465,15 @@ impl Store {
         principal: Option<&Principal>,
         id: LeaseId,
     ) -> Result<LeaseReport, StoreError> {
-        self.keep_alive_at_most(principal, id, |_| Duration::MAX)
-    }
-
-    /// Like [`Store::keep_alive`], with an upper limit on the time. No other keep-alive comes
-    /// between the state that `ttl_max` gets and this one.
-    pub(super) fn keep_alive_at_most(
-        &self,
-        principal: Option<&Principal>,
-        id: LeaseId,
-        ttl_max: impl FnOnce(&StateView) -> Duration,
-    ) -> Result<LeaseReport, StoreError> {
         let (mut deadlines, view) = self.advance_deadlines().ok_or(StoreError::NotLeader)?;
         Self::check_lease_rights(&view, principal, id)?;
         let lease = view
             .lease(id)
             .filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
-        let remaining = ttl_max(&view).min(Duration::from_millis(lease.ttl_ms));
-        deadlines.set(id, lease.granted, remaining, DeadlineSource::KeepAlive);
-        Ok(LeaseReport::new(id, lease, remaining))
+        let ttl = Duration::from_millis(lease.ttl_ms);
+        deadlines.set(id, lease.granted, ttl, DeadlineSource::KeepAlive);
+        Ok(LeaseReport::new(id, lease, ttl))
     }
 
     /// Up to `limit` leases from the id `from` on, each with up to `keys_max` of its keys. Call

@@ -10,22 +10,18 @@
 
 use std::time::Duration;
 
-use bitacora_state::command::Principal;
 use bitacora_state::command::txn::{KeyRange, TxnError};
 use bitacora_state::{ChangePage, KeyChange, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId};
-use itertools::Itertools as _;
 use tokio::time::{sleep, timeout};
 
-use super::{LeaseReport, Store, StoreError};
+use super::{Store, StoreError};
 
 /// Pause before the queue is read again, if the changes of its keys are no longer in memory.
 const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The queue is read again after this time. The owner may have taken its key out of its lease, and
 /// then the end of the lease changes no key.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a client without a lease of its own stays in the queue after its node has died.
-const WAITER_TTL: Duration = Duration::from_secs(10);
 /// Maximum keys below the name of a lock. Other requests wait while a node reads these keys.
 const KEYS_MAX: usize = 10_000;
 
@@ -90,29 +86,6 @@ impl Store {
         }
     }
 
-    /// Like [`Store::keep_alive`], for a lease that a node has granted for a client in the queue of
-    /// a lock with so many `slots`. While the client waits, the lease gets at most `WAITER_TTL`
-    /// (`docs/adr/0023-locks.md`).
-    ///
-    /// The leader decides whether it waits, so a late request cannot shorten the lease of a holder.
-    ///
-    /// # Errors
-    /// As [`Store::keep_alive`].
-    pub fn keep_waiter_alive(
-        &self,
-        principal: Option<&Principal>,
-        lease: LeaseId,
-        slots: usize,
-    ) -> Result<LeaseReport, StoreError> {
-        self.keep_alive_at_most(principal, lease, |view| {
-            if is_waiting(view, lease, slots) {
-                WAITER_TTL
-            } else {
-                Duration::MAX
-            }
-        })
-    }
-
     /// Waits until `to_leave` clients whose keys were created before the index `own` have left the
     /// queue, or until the client whose key was created at `own` has left it. Reads the changes
     /// from `next` on. May return earlier, so the caller must read the queue again.
@@ -159,27 +132,6 @@ impl Store {
 fn is_client(view: &StateView, lock_keys: &KeyRange, key: &Key, entry: &IndexEntry) -> bool {
     let lease = parse_lease_id(lock_keys, key).and_then(|lease| view.lease(lease));
     lease.is_some_and(|lease| lease.granted <= entry.metadata().create_index)
-}
-
-/// Whether the only key of this lease is in the queue of a lock, behind `slots` clients or more.
-fn is_waiting(view: &StateView, lease: LeaseId, slots: usize) -> bool {
-    let Ok(key) = view.lease_keys(lease).exactly_one() else {
-        return false;
-    };
-    let suffix = format!("/{lease}");
-    let Some(name) = key.as_bytes().strip_suffix(suffix.as_bytes()) else {
-        return false;
-    };
-    let Some(own) = view.get(key) else {
-        return false;
-    };
-    let lock_keys = lock_key_range(name);
-    let predecessors = view
-        .range(&lock_keys)
-        .take(KEYS_MAX)
-        .filter(|(_, entry)| entry.metadata().create_index < own.metadata().create_index)
-        .filter(|(key, entry)| is_client(view, &lock_keys, key, entry));
-    predecessors.take(slots).count() == slots
 }
 
 /// The index at which a client has joined the queue.

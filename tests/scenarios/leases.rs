@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use bitacora_os::process::{Termination, kill};
 use serde_json::{Value as Json, json};
 
 use crate::fixtures::leases::exists;
 use crate::support;
 use support::cluster::{Cluster, Node};
-use support::http::{Request, delete, get, post, put, send_request};
+use support::http::{delete, get, post, put, send_request};
 use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT, consistently, eventually};
 
@@ -196,13 +195,9 @@ fn a_lock_has_one_owner_at_a_time_and_is_released_when_the_owner_dies() {
         Process::start(lock, &cluster.path().join("lock.out"))
     };
     let owners = || std::fs::read_to_string(&log).unwrap_or_default();
-    let first = lock("echo $BITACORA_LOCK_TOKEN >>$OWNERS; echo $$ >$OWNERS.pid; exec sleep 100");
-    let pid = eventually("the first one owns it", WAIT_TIMEOUT, || {
-        std::fs::read_to_string(log.with_extension("pid"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()
+    let first = lock("echo $BITACORA_LOCK_TOKEN >>$OWNERS; exec sleep 100");
+    eventually("the first one owns it", WAIT_TIMEOUT, || {
+        owners().ends_with('\n').then_some(())
     });
     // A key of somebody else below the name does not count.
     cluster.nodes[0]
@@ -227,9 +222,7 @@ fn a_lock_has_one_owner_at_a_time_and_is_released_when_the_owner_dies() {
         command(BITACORA).args(no_wait).status().unwrap().code(),
         Some(69)
     );
-    // The machine dies.
     first.kill();
-    kill(pid, Termination::Kill).unwrap();
     let codes = others
         .each_mut()
         .map(|other| other.wait(WAIT_TIMEOUT).code());
@@ -333,18 +326,6 @@ fn lease_path(client: &Json) -> String {
     format!("/v1/leases/{}", client["lease"].as_str().unwrap())
 }
 
-/// Waits until the leader has shortened the lease of the only waiter, and returns its path.
-fn wait_for_short_lease(leader: &Node) -> String {
-    wait_for_queue_length(leader, 2);
-    let queue = leader.send(&get("/v1/locks/deploy")).field("queue");
-    let path = lease_path(&queue[1]);
-    eventually("the waiter has a short lease", WAIT_TIMEOUT, || {
-        let lease = leader.send(&get(&path)).expect_status(200);
-        (lease.field("remaining_ms").as_u64()? <= 10_000).then_some(())
-    });
-    path
-}
-
 #[test]
 fn a_lock_waiter_does_not_delay_shutdown() {
     let mut cluster = Cluster::start_three();
@@ -374,26 +355,30 @@ fn a_lock_waiter_does_not_delay_shutdown() {
 }
 
 #[test]
-fn a_waiter_has_a_short_lease_and_no_late_keep_alive_shortens_that_of_a_holder() {
+fn a_waiter_keeps_the_ttl_that_it_has_asked_for() {
     let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
-    let lock = post("/v1/locks/deploy?ttl=1h&timeout=60s", "x").timeout(WAIT_TIMEOUT);
-    let remaining_ms = |request: &Request| {
-        let lease = leader.send(request).expect_status(200);
-        lease.field("remaining_ms").as_u64().unwrap()
-    };
-    let first = lease_path(&leader.send(&lock).expect_status(200).json());
+    let first = leader.send(&post("/v1/locks/deploy?ttl=1h", "first"));
+    let first = lease_path(&first.expect_status(200).json());
+    let lock = post("/v1/locks/deploy?ttl=20s&timeout=60s", "second").timeout(WAIT_TIMEOUT);
 
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| follower.send(&lock));
-        let second = wait_for_short_lease(leader);
+        wait_for_queue_length(leader, 2);
+        let queue = leader.send(&get("/v1/locks/deploy")).field("queue");
+        let second = get(lease_path(&queue[1]));
+        let mut before_ms = u64::MAX;
+        eventually("a keep-alive restores the TTL", WAIT_TIMEOUT, || {
+            let lease = leader.send(&second).expect_status(200);
+            let remaining_ms = lease.field("remaining_ms").as_u64().unwrap();
+            let is_restored = remaining_ms > before_ms.max(15_000);
+            before_ms = remaining_ms;
+            is_restored.then_some(())
+        });
 
         leader.send(&delete(first)).expect_status(200);
         waiter.join().unwrap().expect_status(200);
-        assert!(remaining_ms(&get(&second)) > 3_000_000);
-        let late = post(format!("{second}/keepalive"), "").header("Bitacora-Lock-Slots", "1");
-        assert_eq!(remaining_ms(&late), 3_600_000);
     });
 }
 
@@ -453,7 +438,7 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
     cluster.nodes[leader]
         .send(&post("/v1/locks/deploy?ttl=1h", "first"))
         .expect_status(200);
-    let lock_request = post("/v1/locks/deploy?ttl=1h&timeout=60s", "second").timeout(WAIT_TIMEOUT);
+    let lock_request = post("/v1/locks/deploy?ttl=10s&timeout=60s", "second").timeout(WAIT_TIMEOUT);
     let port = cluster.nodes[leader].port;
     let second = std::thread::spawn({
         let lock_request = lock_request.clone();
@@ -475,7 +460,7 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
 
     let port = cluster.nodes[dying].port;
     let third = std::thread::spawn(move || send_request(port, &lock_request));
-    wait_for_short_lease(&cluster.nodes[leader]);
+    wait_for_queue_length(&cluster.nodes[leader], 2);
     cluster.nodes[dying].kill();
     assert!(third.join().unwrap().is_err());
     wait_for_queue_length(&cluster.nodes[leader], 1);

@@ -30,9 +30,6 @@ pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("bitacora-f
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may
 /// have this address by now.
 pub(crate) const ADDRESSEE: HeaderName = HeaderName::from_static("bitacora-addressee");
-/// Of a forwarded keep-alive: a node has granted the lease for a client in the queue of a lock with
-/// so many slots.
-pub(crate) const LOCK_SLOTS: HeaderName = HeaderName::from_static("bitacora-lock-slots");
 /// The code of a gRPC status.
 pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Its message, percent-encoded.

@@ -24,7 +24,7 @@ use crate::api::app::App;
 use crate::api::common::error::{ApiError, SendError};
 use crate::api::common::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
-    LOCK_SLOTS, MESSAGE, TRACEPARENT,
+    MESSAGE, TRACEPARENT,
 };
 use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
 
@@ -39,11 +39,10 @@ const LOST_CHANGE_ADVICE: &str =
     "Look at GET /v1/cluster or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
-const FORWARDED_REQUEST_HEADERS: [HeaderName; 5] = [
+const FORWARDED_REQUEST_HEADERS: [HeaderName; 4] = [
     header::ACCEPT,
     header::AUTHORIZATION,
     header::CONTENT_TYPE,
-    LOCK_SLOTS,
     MESSAGE,
 ];
 

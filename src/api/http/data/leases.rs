@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use crate::api::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::key_item;
-use crate::api::common::headers::LOCK_SLOTS;
 use crate::api::common::paths::LEASES_PREFIX;
 use crate::api::forward::{self, Served};
 use crate::api::http::extract::{Context, PathParam, WriteRequest, parse_json_object};
@@ -93,7 +92,7 @@ fn only_result(written: &Written) -> Option<&TxnOpResult> {
 /// Sends a keep-alive for the client of `context`. True if the leader says that the lease has
 /// ended.
 async fn has_ended(context: &Context, lease: LeaseId) -> bool {
-    let renewed = renew(context, lease, None).await;
+    let renewed = renew(context, lease).await;
     renewed.is_err_and(|error| error.code() == ErrorCode::LeaseNotFound)
 }
 
@@ -102,42 +101,23 @@ pub(crate) async fn keep_alive(
     PathParam(id): PathParam<LeaseId>,
     context: Context,
 ) -> Result<Served<Json<Lease>>, ApiError> {
-    let slots = context.head.headers.get(LOCK_SLOTS);
-    let slots = slots.and_then(|slots| slots.to_str().ok()?.parse().ok());
     context
-        .read_on_leader(|store| renew_on_leader(store, &context.access, id, slots))
+        .read_on_leader(|store| renew_on_leader(store, &context.access, id))
         .await
 }
 
-/// `lock_slots` is the value of [`LOCK_SLOTS`].
-fn renew_on_leader(
-    store: &Store,
-    access: &Access,
-    id: LeaseId,
-    lock_slots: Option<usize>,
-) -> Result<Lease, StoreError> {
-    let principal = access.principal();
-    let lease = match lock_slots {
-        Some(slots) => store.keep_waiter_alive(principal.as_ref(), id, slots)?,
-        None => store.keep_alive(principal.as_ref(), id)?,
-    };
+fn renew_on_leader(store: &Store, access: &Access, id: LeaseId) -> Result<Lease, StoreError> {
+    let lease = store.keep_alive(access.principal().as_ref(), id)?;
     Ok(to_lease_json(&lease))
 }
 
 /// Sends a keep-alive for the client of another request, and returns the time that its lease has
-/// left. `lock_slots` is the value of [`LOCK_SLOTS`].
-pub(super) async fn renew(
-    context: &Context,
-    id: LeaseId,
-    lock_slots: Option<usize>,
-) -> Result<Duration, ApiError> {
+/// left.
+pub(super) async fn renew(context: &Context, id: LeaseId) -> Result<Duration, ApiError> {
     let app = &context.app;
     let mut headers = HeaderMap::new();
     if let Some(credentials) = context.head.headers.get(AUTHORIZATION) {
         headers.insert(AUTHORIZATION, credentials.clone());
-    }
-    if let Some(slots) = lock_slots {
-        headers.insert(LOCK_SLOTS, slots.into());
     }
     let path = format!("{LEASES_PREFIX}{id}/keepalive");
     let request = forward::Request {
@@ -152,7 +132,7 @@ pub(super) async fn renew(
         is_idempotent: true,
         budget: context.budget.with_class(Class::Critical),
     };
-    let renew = || renew_on_leader(&app.store, &context.access, id, lock_slots);
+    let renew = || renew_on_leader(&app.store, &context.access, id);
     let lease = match read::read_or_forward(app, &request, &context.access, renew).await? {
         Served::Local(lease) => lease,
         Served::Forwarded(response) => parse_forwarded_lease(response).await?,

@@ -11,7 +11,7 @@ use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use super::leases;
 use super::put::content_type;
@@ -266,7 +266,7 @@ impl Acquisition<'_> {
             );
             return Err(ApiError::new(ErrorCode::TxnFailed, detail));
         }
-        leases::renew(self.context, self.lease, None).await?;
+        leases::renew(self.context, self.lease).await?;
         Ok(lock_client(&self.load(entry).await?))
     }
 
@@ -317,25 +317,14 @@ impl Acquisition<'_> {
     }
 
     /// Keeps the lease alive while the client waits. Returns when the leader refuses that.
-    ///
-    /// The first keep-alive is sent at once, because only it shortens the lease of a waiter.
     async fn keep_alive(&self) -> ApiError {
-        let store = &self.context.app.store;
-        let lock_slots = match self.source {
-            LeaseSource::Client => None,
-            LeaseSource::Node { .. } => Some(self.waiter.request.slots),
-        };
         loop {
-            let leadership = store.leadership();
-            let pause = match leases::renew(self.context, self.lease, lock_slots).await {
+            let pause = match leases::renew(self.context, self.lease).await {
                 Ok(remaining) => remaining / 3,
                 Err(error) if is_refusal(error.code()) => return error,
                 Err(_) => KEEP_ALIVE_RETRY_DELAY,
             };
-            // A new leader gives each lease its full TTL, until it learns that the client waits.
-            store
-                .wait_for_leader_change(&leadership, Instant::now() + pause)
-                .await;
+            sleep(pause).await;
         }
     }
 
