@@ -16,6 +16,7 @@ use std::process::ExitCode;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
+use bitacora_cli::lock::guard;
 use bitacora_cli::{ClientCommand, entry, output};
 use clap::{CommandFactory, Parser};
 
@@ -103,6 +104,11 @@ fn is_subcommand(word: &str) -> bool {
 
 /// Parses the command line, runs the command and prints its error, if there is one.
 pub fn run() -> ExitCode {
+    let first_argument = std::env::args_os().nth(1);
+    if first_argument.is_some_and(|argument| argument == guard::ARGUMENT) {
+        guard::run();
+        return ExitCode::SUCCESS;
+    }
     output::set_subcommand_matcher(is_subcommand);
     entry::run(command(), |cli: Cli| Box::pin(dispatch(cli.subcommand)))
 }

@@ -25,6 +25,18 @@ pub fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
+/// The path with which this process can start its own program again.
+pub fn own_program() -> PathBuf {
+    // This link works even after an upgrade has replaced the file. And the new process is not named
+    // after the program, so it survives `killall`.
+    let link = PathBuf::from("/proc/self/exe");
+    if link.exists() {
+        return link;
+    }
+    let first_word = || std::env::args_os().next().unwrap_or_default().into();
+    std::env::current_exe().unwrap_or_else(|_| first_word())
+}
+
 /// How often a process checks whether its parent still runs.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -68,6 +80,11 @@ pub fn kill_group(pid: u32, termination: Termination) -> io::Result<()> {
     )?)
 }
 
+/// Whether the process group that `pid` has led still has a process that this one may signal.
+pub fn group_exists(pid: u32) -> bool {
+    checked_pid(pid).is_ok_and(|pid| rustix::process::test_kill_process_group(pid).is_ok())
+}
+
 /// Sends a signal to a process and to its descendants, if the system can list them.
 ///
 /// # Errors
@@ -83,8 +100,8 @@ pub fn kill_tree(pid: u32, termination: Termination) -> io::Result<()> {
     sent
 }
 
-/// The children of all threads of a process. Empty if the process has exited, and on systems other
-/// than Linux.
+/// The children of all threads of a process. Empty if the process has exited.
+#[cfg(target_os = "linux")]
 fn child_processes(pid: u32) -> Vec<u32> {
     let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else {
         return Vec::new();
@@ -99,6 +116,36 @@ fn child_processes(pid: u32) -> Vec<u32> {
         );
     }
     children
+}
+
+/// The children of a process. Empty if the process has exited.
+#[cfg(not(target_os = "linux"))]
+fn child_processes(pid: u32) -> Vec<u32> {
+    let mut pgrep = std::process::Command::new("/usr/bin/pgrep");
+    let Ok(output) = pgrep.args(["-P", &pid.to_string()]).output() else {
+        return Vec::new();
+    };
+    let ids = String::from_utf8_lossy(&output.stdout);
+    ids.lines().filter_map(|id| id.parse().ok()).collect()
+}
+
+/// The running processes that were started with this environment variable, as far as this process
+/// may inspect them. Empty on systems other than Linux.
+pub fn processes_with_variable(name: &str) -> Vec<u32> {
+    let Ok(entries) = std::fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+    let prefix = format!("{name}=");
+    let has_variable = |pid: &u32| {
+        let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        let mut variables = environment.split(|byte| *byte == 0);
+        variables.any(|variable| variable.starts_with(prefix.as_bytes()))
+    };
+    entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(has_variable)
+        .collect()
 }
 
 /// From now on, this process receives SIGTERM when its parent exits for any reason.
@@ -414,7 +461,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn kill_tree_kills_all_descendants() {
         use std::io::{BufRead, BufReader};
         // The last descendant prints the line, so none is forked during the kill.

@@ -1,17 +1,27 @@
 //! `bitacora lock`: runs a command while holding a lock.
 
+pub mod guard;
+mod job;
+
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use bitacora_api_types::ErrorCode;
 use bitacora_client::{Error, Lock};
-use bitacora_os::process::{Termination, has_terminal, host_name, kill_group, kill_tree};
+use bitacora_os::process::{has_terminal, host_name};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::{Key, parse_duration};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
+use tokio::time::sleep;
 
+use self::guard::Guard;
+use self::job::Job;
 use super::error::CliError;
 use super::exit::{Exit, run_until_signal};
 use super::options::{ClientArgs, parse_duration_within};
+
+/// How long the children of a command may clean up after a signal has ended it.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `bitacora lock`.
 #[derive(Debug, clap::Args)]
@@ -63,7 +73,7 @@ pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
     };
     let acquire_result = run_until_signal(acquire).await;
     let result = match token {
-        Some(token) => run_child(&args.command, &lock, token).await,
+        Some(token) => run_guarded(&args.command, &lock, token).await,
         None => acquire_result,
     };
     match lock.release().await {
@@ -93,42 +103,58 @@ fn acquire_error(error: Error, name: &Key) -> CliError {
     }
 }
 
-/// The process group in which the command runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ProcessGroup {
-    /// A group of its own.
-    Own,
-    /// The group of this process.
-    Shared,
+/// Runs the command with a guard, which kills it if this process dies.
+async fn run_guarded(command: &[String], lock: &Lock, token: u64) -> Result<Exit, CliError> {
+    let mut guard = Guard::start()
+        .map_err(|error| CliError::io("cannot start the guard of the command", error))?;
+    let result = run_child(command, lock, token, &mut guard).await;
+    guard.dismiss();
+    result
 }
 
 /// Runs the command. Kills it if the lock is lost.
-async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, CliError> {
+async fn run_child(
+    command: &[String],
+    lock: &Lock,
+    token: u64,
+    guard: &mut Guard,
+) -> Result<Exit, CliError> {
     let Some((program, arguments)) = command.split_first() else {
         return Ok(Exit::Usage);
     };
     let failed = |error| CliError::io(format!("cannot run {program}"), error);
+    let mut job = Job {
+        pid: None,
+        group: None,
+        marker: format!("_BITACORA_LOCK_{}_{token}", std::process::id()),
+    };
     let mut command = Command::new(program);
     command
         .args(arguments)
         .env("BITACORA_LOCK_TOKEN", token.to_string())
+        .env(&job.marker, "1")
         .kill_on_drop(true);
     // In a process group of its own, the command and its children can be ended together. But a
     // terminal suspends a command in another group when the command asks for a password.
-    let group = if has_terminal() {
-        ProcessGroup::Shared
-    } else {
+    let has_own_group = !has_terminal();
+    if has_own_group {
         command.process_group(0);
-        ProcessGroup::Own
-    };
+    }
+
+    // This process may die before it can tell the guard the id of the command.
+    guard.watch(&job);
     let mut child = command.spawn().map_err(failed)?;
+    job.pid = child.id();
+    job.group = child.id().filter(|_| has_own_group);
+    guard.watch(&job);
+
     let mut lost = std::pin::pin!(lock.keep_alive_until_lost());
-    loop {
+    let status = loop {
         // All branches are cancel-safe.
         tokio::select! {
-            status = child.wait() => return Ok(Exit::from_exit_status(status.map_err(failed)?)),
+            status = child.wait() => break status.map_err(failed)?,
             reason = &mut lost => {
-                signal_child(&child, group, Termination::Kill);
+                job.kill();
                 // The exit status of a killed command does not matter.
                 let _ = child.wait().await;
                 let reason = format!("the lock is lost, so the command was killed: {reason}");
@@ -137,19 +163,24 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
             // Forwards the signal, except for Ctrl-C in a shared group: the terminal has already
             // sent that to the command.
             Ok(signal) = wait_for_stop_signal() => {
-                if group == ProcessGroup::Own || signal == StopSignal::Terminate {
-                    signal_child(&child, group, Termination::Terminate);
+                if has_own_group || signal == StopSignal::Terminate {
+                    job.terminate();
                 }
             }
         }
-    }
-}
-
-fn signal_child(child: &Child, group: ProcessGroup, signal: Termination) {
-    let Some(pid) = child.id() else { return };
-    // Fails if the command has just ended, which is fine.
-    let _ = match group {
-        ProcessGroup::Own => kill_group(pid, signal),
-        ProcessGroup::Shared => kill_tree(pid, signal),
     };
+    // Another process may get this id now.
+    job.pid = None;
+    guard.watch(&job);
+
+    // A command that exits may leave a server behind on purpose. One that a signal has ended had no
+    // chance to wait for its children, and they must not go on without the lock.
+    if status.signal().is_some() {
+        tokio::select! {
+            () = job.wait_for_orphans() => {}
+            () = sleep(CLEANUP_TIMEOUT) => job.kill(),
+            _ = &mut lost => job.kill(),
+        }
+    }
+    Ok(Exit::from_exit_status(status))
 }
