@@ -119,7 +119,8 @@ fn without_a_majority_a_snapshot_is_refused_and_a_stale_backup_does_not_count_fo
         (!node.is_ready()).then_some(())
     });
     let snapshot = node.send(&post("/v3/maintenance/snapshot?timeout=1s", ""));
-    assert!(snapshot.status >= 500, "{snapshot}");
+    // The code is `FailedPrecondition`, which etcdctl does not retry.
+    assert_eq!(snapshot.expect_status(503).field("code"), 9);
     node.send(&get("/v1/backup?consistency=stale"))
         .expect_status(200);
     assert_eq!(node.metric(TIMESTAMP, ""), 0.0);

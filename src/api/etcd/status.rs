@@ -63,6 +63,13 @@ impl Status {
             // etcd's lock and election services have one code for all invalid requests.
             (ResultKind::Recipe, Code::InvalidArgument | Code::NotFound) => Code::Unknown,
             (ResultKind::Recipe | ResultKind::Write, code) => code,
+            // `etcdctl snapshot save` asks only one node, and would retry there for minutes.
+            (_, Code::Unavailable)
+                if method == Method::Snapshot && self.cause.code() != ErrorCode::Overloaded =>
+            {
+                let code = Code::FailedPrecondition;
+                return Self { code, ..self };
+            }
             (ResultKind::Read | ResultKind::Stream, _) => return self,
         };
         Self {
