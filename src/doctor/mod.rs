@@ -547,6 +547,7 @@ mod tests {
             lag: Duration::ZERO,
             lag_bytes: Some(0),
             is_blocked: false,
+            is_unpollable: false,
             catch_up: None,
         };
         MemberReport {

@@ -211,7 +211,7 @@ impl Simulation {
                 }
                 return Ok(());
             }
-            HealthProblem::Unknown => unreachable!("no case has it"),
+            HealthProblem::DiskStalled | HealthProblem::Unknown => unreachable!("no case has it"),
         }
         let is_reported = |run: &Self| victims.iter().all(|at| run.has_problem(*at, problem));
         ensure(

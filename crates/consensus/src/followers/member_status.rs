@@ -40,6 +40,7 @@ pub enum Liveness {
 
 /// A member as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct MemberStatus {
     pub node: RaftId,
     pub name: NodeName,
@@ -70,6 +71,8 @@ pub struct MemberStatus {
     pub lag_bytes: Option<u64>,
     /// Heartbeats reach it, but entries do not.
     pub is_blocked: bool,
+    /// Heartbeats reach it, but polls do not. So its report is old, and it may get no vote request.
+    pub is_unpollable: bool,
     /// Its progress, while it responds and is behind.
     pub catch_up: Option<CatchUp>,
 }
@@ -131,7 +134,8 @@ impl MemberStatus {
     /// Whether it could lead if the leader failed, whatever space its disk has.
     fn is_electable_voter(&self) -> bool {
         let is_up_to_date = self.is_caught_up() && self.catch_up.is_none();
-        self.is_voter && self.is_alive() && is_up_to_date && self.health.can_lead()
+        let responds = self.is_alive() && !self.is_unpollable;
+        self.is_voter && responds && is_up_to_date && self.health.can_lead()
     }
 
     /// Whether it stores writes, and could lead if the leader failed.
@@ -270,6 +274,7 @@ impl MemberStatus {
             lag: Duration::ZERO,
             lag_bytes: Some(0),
             is_blocked: false,
+            is_unpollable: false,
             catch_up: None,
         };
         (1..).zip(text.split(' ')).map(member).collect()
@@ -311,6 +316,7 @@ mod tests {
             change(&mut members[2]);
             failure_tolerance(&members)
         };
+        assert_eq!(changed(|seen| seen.is_unpollable = true), 0);
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES), 1);
         assert_eq!(
             changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES + 1),

@@ -146,6 +146,8 @@ struct FollowerProgress {
     last_poll: Option<PollResult>,
     /// The newest poll, if it has not responded to that.
     missed_poll: Option<PollFailure>,
+    /// Whether it has missed two polls in a row, and acknowledged a message after the first.
+    is_unpollable: bool,
     /// The snapshot that this leader is sending to it.
     snapshot: Option<SnapshotProgress>,
     /// The last index of the newest snapshot that it was sent, until it has caught up.
@@ -533,6 +535,13 @@ impl ProgressTracker {
         matches!(self.poll_outcome(node, Duration::ZERO), Some(Err(_)))
     }
 
+    /// Whether heartbeats reach `node`, but polls do not.
+    pub(crate) fn is_unpollable(&self, node: RaftId) -> bool {
+        let table = self.table();
+        let follower = table.members.get(&node);
+        follower.is_some_and(|follower| follower.is_unpollable)
+    }
+
     /// Forgets that `node` has reported that it is stopping.
     pub(crate) fn forget_stopping(&self, node: RaftId) {
         let mut table = self.table();
@@ -557,6 +566,9 @@ impl ProgressTracker {
     pub(crate) fn record_poll(&self, node: RaftId, result: Result<PollResult, PollFailure>) {
         let mut table = self.table();
         let follower = table.members.entry(node).or_default();
+        let has_acked_since = |missed: PollFailure| follower.last_contact > Some(missed.sent_at);
+        follower.is_unpollable =
+            result.is_err() && follower.missed_poll.is_some_and(has_acked_since);
         follower.missed_poll = result.as_ref().err().copied();
         let Ok(mut result) = result else {
             return;
@@ -583,6 +595,7 @@ impl ProgressTracker {
         for follower in self.table().members.values_mut() {
             follower.last_poll = None;
             follower.missed_poll = None;
+            follower.is_unpollable = false;
         }
     }
 
@@ -814,6 +827,25 @@ mod tests {
             None,
             "only the term before is kept"
         );
+    }
+
+    #[test]
+    fn a_member_is_unpollable_only_if_it_acknowledges_between_two_missed_polls() {
+        let tracker = ProgressTracker::default();
+        let node = RaftId::new(2);
+        let miss_poll = |second| {
+            let failure = PollFailure {
+                sent_at: Duration::from_secs(second),
+                is_absent: true,
+            };
+            tracker.record_poll(node, Err(failure));
+            tracker.is_unpollable(node)
+        };
+        tracker.record_contact(node, Term::new(1), Duration::from_secs(1));
+        assert!(!miss_poll(2));
+        assert!(!miss_poll(3), "it is down");
+        tracker.record_contact(node, Term::new(1), Duration::from_secs(4));
+        assert!(miss_poll(5));
     }
 
     #[test]

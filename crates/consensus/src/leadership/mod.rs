@@ -159,6 +159,7 @@ impl Leadership {
             lag: oldest_missing_entry_at.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
             lag_bytes: followers.appended.bytes_between(matched, status.committed),
             is_blocked: followers.links.is_blocked(member.node, one_lease_ago),
+            is_unpollable: followers.is_unpollable(member.node),
             catch_up: None,
         };
 

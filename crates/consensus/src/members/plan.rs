@@ -512,6 +512,7 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
         lag: Duration::ZERO,
         lag_bytes: Some(0),
         is_blocked: false,
+        is_unpollable: false,
         catch_up: None,
     }
 }
