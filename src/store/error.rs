@@ -88,7 +88,7 @@ pub enum StoreError {
     WriteIdConflict,
     #[error(
         "an earlier attempt of this write may have been applied: since the first one, the cluster \
-         has evicted idempotency keys or was restored. This request has not applied it. Read its \
+         has evicted idempotency keys. This request has not applied it. Read its \
          keys or the log to find out"
     )]
     WriteIdEvicted,

@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// For how many milliseconds back this node's state has all writes of an owner. `None` if it
-    /// has never lost one.
+    /// has never evicted one.
     ///
     /// # Errors
     /// [`StoreError::WriteIdEvicted`] if the first attempt may be older.

@@ -2,11 +2,10 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::fixtures::backup::path;
 use crate::fixtures::retries::with_id;
 use crate::support;
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
-use support::http::{DEFAULT_TIMEOUT, Request, get, post, put};
+use support::http::{Connection, DEFAULT_TIMEOUT, Request, get, post, put};
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
@@ -182,15 +181,33 @@ fn with_age(request: Request, age_ms: u64) -> Request {
     request.header("Bitacora-Write-Age-Ms", age_ms.to_string())
 }
 
-/// A restore loses idempotency keys as 100,000 writes do, but faster.
+/// Sends 100,000 writes with a key, which evict all earlier ones.
+fn evict_idempotency_keys(node: &Node) {
+    let mut connections = [(); 100].map(|()| Connection::open(node.port).unwrap());
+    for round in 0..1000 {
+        for (number, connection) in connections.iter_mut().enumerate() {
+            let write = with_id(
+                put("/v1/kv/k?timeout=60s", "v"),
+                &format!("{round}-{number}"),
+            );
+            connection.set_timeout(WAIT_TIMEOUT);
+            connection.send(&write.encode()).unwrap();
+        }
+        for connection in &mut connections {
+            connection.read_response("PUT").unwrap().expect_status(200);
+        }
+    }
+}
+
 #[test]
+#[ignore = "slow"]
 fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_denied() {
     const HOUR_MS: u64 = 3_600_000;
     let pay = |id: &str| with_id(post("/v1/kv/paid?op=add", "30"), id);
     let cancel = |id: &str| post(format!("/v1/writes/{id}/cancel"), "");
-    let old = Cluster::start(1, &[]);
-    let node = &old.nodes[0];
-    node.send(&with_age(pay("saved"), HOUR_MS))
+    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let node = &cluster.nodes[cluster.leader()];
+    node.send(&with_age(pay("lost"), HOUR_MS))
         .expect_status(200);
     let certain = node.send(&cancel("unsent")).expect_status(200);
     assert_eq!(certain.field("certain_within_ms"), json!(null));
@@ -198,11 +215,9 @@ fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_deni
         .expect_status(400);
     node.send(&pay("bad").header("Bitacora-Write-Age-Ms", "1s"))
         .expect_status(400);
-    let file = old.path().join("backup");
-    node.shell(&format!("bitacora backup {}", path(&file)), 0);
-    node.send(&pay("lost")).expect_status(200);
+    evict_idempotency_keys(node);
+    node.send(&pay("saved")).expect_status(200);
 
-    let cluster = Cluster::start(3, &["--restore-from", path(&file)]);
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
     // The second round finds the cancellation of the first.
@@ -220,7 +235,7 @@ fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_deni
             .expect_status(200);
     }
     assert_eq!(follower.send(&pay("lost")).code(), "write_cancelled");
-    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "30");
+    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "60");
 
     eventually("a young write is certain", WAIT_TIMEOUT, || {
         let cancelled = follower.send(&cancel("lost")).expect_status(200);
@@ -231,5 +246,5 @@ fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_deni
     eventually("its retry is applied", WAIT_TIMEOUT, || {
         (follower.send(&with_age(pay("young"), 0)).status == 200).then_some(())
     });
-    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "60");
+    assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "90");
 }

@@ -1298,6 +1298,16 @@ fn a_retry_whose_id_may_be_evicted_is_neither_applied_nor_denied_wr4() {
         Outcome::WriteIdEvicted
     );
     assert_eq!(log.write("app", "paid", None), Outcome::Cancelled);
+
+    // A timing from an earlier term is of unknown age, and does not advance the clock.
+    log.term_ms = 1_000_000;
+    let delayed = Some(log.timing(Some(1)));
+    log.restart();
+    assert_eq!(
+        log.write_with("app", "late", delayed),
+        Outcome::WriteIdEvicted
+    );
+    assert_eq!(log.known_for_ms("app"), Some(5000));
 }
 
 #[test]
@@ -1314,31 +1324,17 @@ fn the_ids_that_an_older_format_has_evicted_end_at_the_upgrade_wr4() {
 }
 
 #[test]
-fn a_restore_may_have_lost_any_earlier_attempt_wr4() {
+fn a_write_that_a_restore_has_lost_is_applied_again() {
     let mut log = TimedLog::new();
-    log.term_ms = 60_000;
     log.write("app", "saved", None);
     let restore = Position {
         term: Term::new(1),
         index: Index::new(1000),
     };
     log.state.start_new_cluster(restore, 0);
-    log.term_ms = 3000;
-    assert_eq!(
-        log.write("app", "lost", Some(3000)),
-        Outcome::WriteIdEvicted
-    );
-    assert_eq!(log.write("app", "young", Some(2999)), FIRST_DELETE);
-
-    // A timing from an earlier term is of unknown age, and does not advance the clock.
-    log.term_ms = 1_000_000;
-    let delayed = Some(log.timing(Some(1)));
-    log.restart();
-    assert_eq!(
-        log.write_with("app", "late", delayed),
-        Outcome::WriteIdEvicted
-    );
-    assert_eq!(log.known_for_ms("app"), Some(3000));
+    assert_eq!(log.write("app", "lost", Some(3000)), FIRST_DELETE);
+    let saved = log.write("app", "saved", Some(3000));
+    assert!(matches!(saved, Outcome::Duplicate { .. }), "{saved:?}");
 }
 
 #[test]

@@ -21,10 +21,10 @@ impl StateView {
         self.writes.get(owner, id)
     }
 
-    /// No write of this owner is evicted or lost that is less than so many milliseconds older than
-    /// `timing`, or without one, than the last write with an id. `None` if none is evicted or lost.
+    /// No write of this owner is evicted that is less than so many milliseconds older than
+    /// `timing`, or without one, than the last write with an id. `None` if none is evicted.
     pub fn writes_known_for_ms(&self, owner: Owner, timing: Option<Timing>) -> Option<u64> {
-        if !self.writes.is_full() && self.lost.is_empty() {
+        if !self.writes.is_full() {
             return None;
         }
         if timing.is_some_and(|timing| !self.is_of_last_term(timing)) {
@@ -33,7 +33,7 @@ impl StateView {
         Some(self.write_clock.since_eviction_ms(owner, timing))
     }
 
-    /// Whether a write that is not found may have had an attempt that is evicted or lost.
+    /// Whether a write that is not found may have had an attempt that is evicted.
     pub(super) fn may_lack_attempt(&self, owner: Owner, timing: Option<Timing>) -> bool {
         let Some(age_ms) = timing.and_then(|timing| timing.age_ms) else {
             return false;

@@ -88,9 +88,8 @@ impl WriteClock {
         }
     }
 
-    /// A restore may have lost any write before it, and the new cluster counts its terms anew.
+    /// A restored cluster counts its terms anew.
     pub(super) fn note_restore(&mut self) {
-        self.common_evicted_ms = self.now_ms;
         self.term_start_ms = self.now_ms;
         self.term = Term::default();
     }
