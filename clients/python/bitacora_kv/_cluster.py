@@ -401,6 +401,8 @@ class Cluster:
 
     def cancel(self, write: str) -> Steps[bool]:
         """Make sure that a write does not happen later. Return whether it has changed nothing."""
+        if not re.fullmatch(r"/v1/writes/[^/?#\s]+", write):
+            raise ValueError(f"expected the `write` of an error, like /v1/writes/ID, not {write!r}")
         try:
             response = yield from self.request("POST", f"{write}/cancel", cancels=write)
         except NotApplied as error:

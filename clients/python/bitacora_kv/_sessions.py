@@ -226,6 +226,8 @@ class Feed(Generic[E]):
         # The part of a line, and of the first state of a watch, that this stream has sent.
         self._buffer = bytearray()
         self._state: list[Item] = []
+        # The error with which the node has ended this stream.
+        self._error: Json | None = None
         self._url, self._delay = "", 0.0
         # Since the last line: how often a node had compacted changes, and when to warn.
         self._forgotten = 0
@@ -268,6 +270,9 @@ class Feed(Generic[E]):
             return
         *lines, self._buffer = self._buffer.split(b"\n")
         for line in map(json.loads, lines):
+            if "error" in line and "index" not in line:
+                self._error = line
+                return
             events = self._parse(line)
             if "index" in line:
                 self._next, self._forgotten, self._warn_at = line["index"] + 1, 0, None
@@ -282,6 +287,9 @@ class Feed(Generic[E]):
     def ended(self, reply: Reply) -> None:
         """Prepare to resume on another node, unless none retains the next change."""
         now, problem = time.monotonic(), reply.document() or {}
+        if self._error is not None:
+            problem, reply = {"code": self._error["error"]}, Reply(why=self._error["detail"])
+            self._error = None
         self._cluster.skip(self._url)
         self._warn_at = self._warn_at or now + self._cluster.timeout
         if problem.get("code") == OTHER_HISTORY:

@@ -218,6 +218,19 @@ def test_an_erased_or_damaged_value_is_not_null_and_cannot_be_written(run: Run) 
         run(Cluster(URLS, 10).put("k", erased.value, None, None, None), lambda _: DONE)
 
 
+def test_a_watch_fails_if_its_stream_ends_at_an_erased_value() -> None:
+    watch = _sessions.Watch(Cluster(["http://a"], 10), "", 9)
+    assert not list(watch.read(b'{"error":"compacted","detail":"a value was erased"}\n'))
+    with pytest.raises(NotApplied, match="a value was erased"):
+        watch.ended(Reply(why="the node closed the stream"))
+
+
+@pytest.mark.parametrize("write", ["", "payment-71", "/v1/writes/w\n", "@host/v1/writes/w"])
+def test_only_the_path_of_a_write_is_cancelled(write: str) -> None:
+    with pytest.raises(ValueError, match="/v1/writes/ID"):
+        next(Cluster(URLS, 10).cancel(write))
+
+
 def test_the_log_explains_a_restore() -> None:
     log = _sessions.Log(Cluster(["http://a"], 10), "", 9)
     with pytest.raises(NotApplied, match="the cluster was restored without them"):
