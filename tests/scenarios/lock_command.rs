@@ -161,11 +161,13 @@ fn the_children_of_a_command_end_when_its_lock_is_lost() {
 
 #[test]
 fn a_child_that_ignores_the_signal_which_ends_its_command_is_killed() {
-    let mut holder = Holder::start(WITHOUT_TERMINAL, "$WORK; true");
-    holder.wait_for_workers(1);
-    kill(holder.pid(), Termination::Terminate).unwrap();
-    assert_eq!(holder.wait(), Some(143));
-    holder.assert_workers_end();
+    for script in ["$WORK; true", "trap 'exit 143' TERM; $WORK & wait"] {
+        let mut holder = Holder::start(WITHOUT_TERMINAL, script);
+        holder.wait_for_workers(1);
+        kill(holder.pid(), Termination::Terminate).unwrap();
+        assert_eq!(holder.wait(), Some(143));
+        holder.assert_workers_end();
+    }
 }
 
 #[test]

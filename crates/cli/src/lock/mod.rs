@@ -149,6 +149,7 @@ async fn run_child(
     guard.watch(&job);
 
     let mut lost = std::pin::pin!(lock.keep_alive_until_lost());
+    let mut was_asked_to_stop = false;
     let status = loop {
         // All branches are cancel-safe.
         tokio::select! {
@@ -163,6 +164,7 @@ async fn run_child(
             // Forwards the signal, except for Ctrl-C in a shared group: the terminal has already
             // sent that to the command.
             Ok(signal) = wait_for_stop_signal() => {
+                was_asked_to_stop = true;
                 if has_own_group || signal == StopSignal::Terminate {
                     job.terminate();
                 }
@@ -173,9 +175,9 @@ async fn run_child(
     job.pid = None;
     guard.watch(&job);
 
-    // A command that exits may leave a server behind on purpose. One that a signal has ended had no
-    // chance to wait for its children, and they must not go on without the lock.
-    if status.signal().is_some() {
+    // A command that exits may leave a server behind on purpose. One that was stopped may not have
+    // waited for its children, and they must not go on without the lock.
+    if was_asked_to_stop || status.signal().is_some() {
         tokio::select! {
             () = job.wait_for_orphans() => {}
             () = sleep(CLEANUP_TIMEOUT) => job.kill(),
