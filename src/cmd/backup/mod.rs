@@ -478,7 +478,7 @@ fn format_summary(
     let age = match (header.current, header.staleness_ms) {
         (true, Some(ms)) => format!("in contact with a majority, at most {ms} ms old"),
         (true, None) => "in contact with a majority".to_owned(),
-        (false, Some(ms)) => format!("no contact with a majority, at least {ms} ms old"),
+        (false, Some(ms)) => format!("no contact with a majority, up to {ms} ms old"),
         (false, None) => "no contact with a majority, age unknown".to_owned(),
     };
     format!(
