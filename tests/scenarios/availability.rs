@@ -727,6 +727,7 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
 
     let newcomer = cluster.add_joiner(&[follower], &[]);
     cluster.nodes[newcomer].start();
+    cluster.wait_until_ready();
     cluster.wait_all_caught_up();
     let read = cluster.nodes[newcomer].send(&get("/v1/kv/marked?consistency=stale"));
     assert_eq!(read.expect_status(200).text(), marker);

@@ -444,7 +444,7 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         "limit=0",
         "limit=1001",
         "follow=yes",
-        "consistency=stale",
+        "consistency=eventual",
         "a",
     ];
     shared().assert_unchanged(|cluster| {

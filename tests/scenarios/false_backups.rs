@@ -115,8 +115,12 @@ fn without_a_majority_a_snapshot_is_refused_and_a_stale_backup_does_not_count_fo
     cluster.wait_all_caught_up();
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     let node = &cluster.nodes[0];
-    eventually("the node knows that it is alone", WAIT_TIMEOUT, || {
-        (!node.is_ready()).then_some(())
+    eventually("its state is older than two leases", WAIT_TIMEOUT, || {
+        let read = node.send(&get("/v1/kv?consistency=stale"));
+        let age_ms = read.header("bitacora-staleness-ms");
+        age_ms
+            .is_none_or(|age_ms| age_ms.parse::<u64>().unwrap() > 2000)
+            .then_some(())
     });
     let snapshot = node.send(&post("/v3/maintenance/snapshot?timeout=1s", ""));
     // The code is `FailedPrecondition`, which etcdctl does not retry.

@@ -60,8 +60,9 @@ fn the_successor_is_a_follower_with_all_its_links() {
     let leader = &cluster.nodes[cluster.leader()];
     let followers: Vec<_> = cluster.followers();
     let follower = |position: usize| &cluster.nodes[followers[position]];
-    disconnect(follower(0), follower(1));
-    disconnect(follower(0), follower(2));
+    for position in 0..3 {
+        disconnect(follower(position), follower((position + 1) % 3));
+    }
     eventually("the successor is known", WAIT_TIMEOUT, || {
         let (plan, _) = leader.shell("bitacora cluster transfer --dry-run --timeout 60s", 0);
         let change = format!("transfers leadership to {}", follower(3).name);

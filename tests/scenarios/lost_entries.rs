@@ -198,6 +198,7 @@ fn a_single_voters_fork_is_detected_in_any_term_and_never_reaches_its_learner() 
         eventually("the node has rejoined", WAIT_TIMEOUT, || {
             raft_id(&cluster.nodes[0]).filter(|id| *id >= FIRST_JOINER_ID)
         });
+        cluster.wait_until_ready();
         cluster.wait_all_caught_up();
         for node in &cluster.nodes {
             node.send(&get("/v1/kv/fork?consistency=stale"))

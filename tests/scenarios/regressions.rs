@@ -358,7 +358,7 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     let response = send_message(node.port, "/append", &link.entries(term, last, 3))
         .unwrap()
         .expect_status(200);
-    assert_eq!(response.body, DURABLE, "all of it is on disk");
+    assert!(response.body.starts_with(&DURABLE), "all of it is on disk");
 
     // The first two of these three entries are now committed and in a snapshot.
     install_snapshot(node, &link, term, (term, last.1 + 2));
@@ -430,17 +430,12 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     let response = send_message(node.port, "/append", &second.entries(term + 1, last, 3))
         .unwrap()
         .expect_status(200);
-    assert_eq!(response.body, DURABLE, "all of it is on disk");
+    assert!(response.body.starts_with(&DURABLE), "all of it is on disk");
     let covered = (last.0, last.1 + 10);
     install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
-    assert_eq!(
-        send_message(node.port, "/append", &next)
-            .unwrap()
-            .expect_status(200)
-            .body,
-        DURABLE
-    );
+    let response = send_message(node.port, "/append", &next).unwrap();
+    assert!(response.expect_status(200).body.starts_with(&DURABLE));
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].start();
@@ -456,7 +451,7 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
             .filter(|response| response.status == 200)
     };
     let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
-    assert_eq!(response.body, DURABLE);
+    assert!(response.body.starts_with(&DURABLE));
 }
 
 #[test]

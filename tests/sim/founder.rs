@@ -85,7 +85,9 @@ impl Simulation {
         self.net.cut_links([(0, 1), (0, 2), (1, 0), (2, 0)]);
         self.hosts[0].start(false, &self.backups.store);
         sleep(PATIENCE).await;
+        self.checks.set_outsider(Some(0));
         let result = self.write_until_claimed().await;
+        self.checks.set_outsider(None);
         self.hosts[0].kill(TearPolicy::Everything).await;
         result?;
 

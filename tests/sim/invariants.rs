@@ -107,6 +107,8 @@ struct State {
     started: tokio::time::Instant,
     rounds: u64,
     voter_changes: u64,
+    /// A node that runs a cluster of its own.
+    outsider: Option<usize>,
 }
 
 impl InvariantChecker {
@@ -123,6 +125,7 @@ impl InvariantChecker {
             started: tokio::time::Instant::now(),
             rounds: 0,
             voter_changes: 0,
+            outsider: None,
         })))
     }
 
@@ -198,6 +201,11 @@ impl InvariantChecker {
         self.0.lock().unwrap().latest_leadership.1.clone()
     }
 
+    /// Names the node whose writes are those of another cluster, if there is one.
+    pub fn set_outsider(&self, node: Option<usize>) {
+        self.0.lock().unwrap().outsider = node;
+    }
+
     /// Called for each response of a node. An acknowledged write must be on the disks of a
     /// majority.
     pub fn check_response(&self, node: usize, is_write: bool, response: &SimResponse) {
@@ -209,6 +217,9 @@ impl InvariantChecker {
             return;
         };
         let mut state = self.0.lock().unwrap();
+        if state.outsider == Some(node) {
+            return;
+        }
         state.check_node(node);
         if !state.is_durable(index) {
             // The leader may have changed the voters, and the node that responds not know it yet.

@@ -2,7 +2,7 @@
 
 use prost::encoding;
 
-/// The response to entries that are on disk.
+/// How the response to entries that are on disk begins.
 pub const DURABLE: [u8; 2] = [8, 1];
 
 pub fn number(tag: u32, value: u64) -> Vec<u8> {
