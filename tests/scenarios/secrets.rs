@@ -169,7 +169,7 @@ fn a_secret_is_added_and_removed_by_rolling_restarts_and_no_request_fails() {
     let mut cluster = Cluster::start_three();
     let secret = secret::new();
     let writer = Writer::start(&cluster, &secret::admin_token(&secret));
-    for (has_secret, insecure) in [(true, "all"), (true, ""), (true, "all"), (false, "")] {
+    for (has_secret, insecure) in [(true, "all"), (true, ""), (true, "all"), (false, "all")] {
         for at in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[at];
             assert_eq!(node.stop(), 0);
