@@ -274,9 +274,6 @@ impl State {
     }
 
     fn execute(&mut self, source: ChangeSource, command: &Command) -> Result<Outcome, ReadError> {
-        if let Some(timing) = command.timing() {
-            self.current.advance_write_clock(timing);
-        }
         let outcome = match command {
             Command::Put {
                 key,
@@ -306,7 +303,10 @@ impl State {
                 command,
                 timing,
             } => self.execute_once(source, id, command, *timing)?,
-            Command::Cancel { id, .. } => self.cancel(source, id, command),
+            Command::Cancel { id, timing } => {
+                self.current.advance_write_clock(*timing);
+                self.cancel(source, id, command)
+            }
             Command::Upgrade { format } => {
                 self.current.upgrade_format(*format);
                 Outcome::Noop
@@ -359,6 +359,8 @@ impl State {
             return Ok(repeated);
         }
         let outcome = self.execute(source, command)?;
+        // Only now, because an entry that must wait for a value changes nothing.
+        self.current.advance_write_clock(timing);
         self.current.record_write(source, id, hash, &outcome);
         Ok(outcome)
     }

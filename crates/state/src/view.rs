@@ -42,8 +42,9 @@ impl StateView {
             .is_some_and(|known_ms| age_ms >= known_ms)
     }
 
-    /// Advances the clock to the timing of the entry that is being applied.
-    pub(super) fn advance_write_clock(&mut self, timing: Timing) {
+    /// Advances the clock to the timing of the entry that is being applied, if it has one.
+    pub(super) fn advance_write_clock(&mut self, timing: Option<Timing>) {
+        let Some(timing) = timing else { return };
         self.upgrade_format(Format::WRITE_TIMINGS);
         if self.is_of_last_term(timing) {
             self.write_clock.advance(timing);

@@ -16,7 +16,7 @@ use bitacora_state::command::txn::{
     Condition, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_state::command::{
-    Annotation, Command, Cutoffs, Expiry, Outcome, Precondition, Proposal, Typing,
+    Annotation, Command, Cutoffs, Expiry, Outcome, Precondition, Proposal, Timing, Typing,
 };
 use bitacora_state::{
     Coverage, Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView,
@@ -612,6 +612,37 @@ fn nodes_with_damage_in_different_values_repair_each_other() {
     one.scrub_and_repair(&[&other]).unwrap();
     other.scrub_and_repair(&[&joined]).unwrap();
     assert_eq!((one.check(&model), other.check(&model)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn a_timed_write_that_needs_a_damaged_value_changes_nothing() {
+    let model = Model::new([put(0, 5000), put(1, 5000)]);
+    let mut node = Node::at(&model, 2);
+    node.disk
+        .flip_bits(&node.files("values")[0].0, 6000, 1)
+        .unwrap();
+    node.scrub_and_repair(&[])
+        .and_then(|()| node.cut(2))
+        .unwrap();
+    let command = Command::Idempotent {
+        id: "read".parse().unwrap(),
+        command: Box::new(Command::Txn(vec![TxnOp::Get { key: key(1) }].into())),
+        timing: Some(Timing {
+            term: Term::new(1),
+            term_ms: 1000,
+            age_ms: None,
+        }),
+    };
+    let proposal = Proposal {
+        wall_unix_ms: 2,
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    };
+    let before = node.state.current().hash();
+    let applied = node.state.apply_blocking(at(2), Some(proposal));
+    assert_eq!(applied, Err(ReadError::Damaged(Some(key(1)))));
+    assert_eq!(node.state.current().hash(), before);
 }
 
 #[test]
