@@ -635,6 +635,7 @@ fn a_timed_write_that_needs_a_damaged_value_changes_nothing() {
     };
     let proposal = Proposal {
         wall_unix_ms: 2,
+        origin: "a".parse().unwrap(),
         principal: None,
         annotation: Annotation::default(),
         command,
