@@ -350,13 +350,14 @@ impl State {
             .writes
             .duplicate_outcome(source.owner, id, hash);
         // A cancellation says nothing about an attempt that was evicted before it.
-        if matches!(repeated, None | Some(Outcome::Cancelled))
-            && self.current.may_lack_attempt(source.owner, timing)
+        let may_be_evicted = matches!(repeated, None | Some(Outcome::Cancelled))
+            && self.current.may_lack_attempt(source.owner, timing);
+        if let Some(outcome) = may_be_evicted
+            .then_some(Outcome::WriteIdEvicted)
+            .or(repeated)
         {
-            return Ok(Outcome::WriteIdEvicted);
-        }
-        if let Some(repeated) = repeated {
-            return Ok(repeated);
+            self.current.advance_write_clock(timing);
+            return Ok(outcome);
         }
         let outcome = self.execute(source, command)?;
         // Only now, because an entry that must wait for a value changes nothing.
