@@ -22,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 struct Writer {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
+    sends_token: Arc<AtomicBool>,
     thread: Option<JoinHandle<WriteErrors>>,
 }
 
@@ -35,17 +36,20 @@ struct WriteErrors {
 }
 
 impl Writer {
-    fn start(cluster: &Cluster, token: &str) -> Self {
+    fn start(cluster: &Cluster, token: &str, sends_token: bool) -> Self {
         let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
         let stop = Arc::<AtomicBool>::default();
         let done = Arc::<AtomicU64>::default();
         let stopped = stop.clone();
         let counted = done.clone();
         let token = token.to_owned();
+        let sends_token = Arc::new(AtomicBool::new(sends_token));
+        let has_token = sends_token.clone();
         let run = move || {
             let mut errors = WriteErrors::default();
             while !stopped.load(Ordering::Relaxed) {
-                write(&ports, &token, counted.load(Ordering::Relaxed), &mut errors);
+                let token = has_token.load(Ordering::Relaxed).then_some(token.as_str());
+                write(&ports, token, counted.load(Ordering::Relaxed), &mut errors);
                 counted.fetch_add(1, Ordering::Relaxed);
             }
             errors
@@ -57,6 +61,7 @@ impl Writer {
         Self {
             stop,
             done,
+            sends_token,
             thread: Some(thread),
         }
     }
@@ -84,13 +89,16 @@ impl Drop for Writer {
 }
 
 /// Sends a write until it is done.
-fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
+fn write(ports: &[u16], token: Option<&str>, number: u64, errors: &mut WriteErrors) {
     let write = put(
         format!("/v1/kv/load-{}?timeout=10s", number % 100),
         number.to_string(),
     );
     let write = write.header("Idempotency-Key", format!("load-{number}"));
-    let write = write.token(token).timeout(WAIT_TIMEOUT);
+    let mut write = write.timeout(WAIT_TIMEOUT);
+    if let Some(token) = token {
+        write = write.token(token);
+    }
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let first = usize::try_from(number).unwrap() % ports.len();
     for port in ports.iter().cycle().skip(first) {
@@ -125,7 +133,7 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
         .as_str()
         .unwrap()
         .to_owned();
-    let writer = Writer::start(&cluster, &token);
+    let writer = Writer::start(&cluster, &token, true);
     let passes = [format!("{old}{new}"), format!("{new}{old}"), new.clone()];
     for (pass, text) in passes.iter().enumerate() {
         for node in &cluster.nodes {
@@ -168,8 +176,16 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
 fn a_secret_is_added_and_removed_by_rolling_restarts_and_no_request_fails() {
     let mut cluster = Cluster::start_three();
     let secret = secret::new();
-    let writer = Writer::start(&cluster, &secret::admin_token(&secret));
-    for (has_secret, insecure) in [(true, "all"), (true, ""), (true, "all"), (false, "all")] {
+    let writer = Writer::start(&cluster, &secret::admin_token(&secret), false);
+    // A node without the secret refuses a write with its token.
+    for (has_secret, insecure, sends_token) in [
+        (true, "all", false),
+        (true, "", true),
+        (true, "all", true),
+        (false, "all", false),
+    ] {
+        writer.sends_token.store(sends_token, Ordering::Relaxed);
+        writer.wait_for_writes();
         for at in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[at];
             assert_eq!(node.stop(), 0);
