@@ -176,7 +176,9 @@ tests:
       - {series: 'bitacora_cluster_members{job="bitacora",cluster="c",instance="node1",role="voter"}', values: 3x120}
       - {series: 'bitacora_raft_is_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x120}
       - {series: 'bitacora_raft_term{job="bitacora",cluster="c",instance="node1"}', values: 5x120}
+      - {series: 'bitacora_raft_has_leader{job="bitacora",cluster="c",instance="node1"}', values: 1x120}
     promql_expr_test:
+      - {eval_time: 4m, expr: 'ALERTS{alertstate="firing"}', exp_samples: []}
       - eval_time: 4m
         expr: cluster:bitacora_spare_voters:count
         exp_samples: [{labels: 'cluster:bitacora_spare_voters:count{job="bitacora",cluster="c"}', value: 1}]
