@@ -171,6 +171,17 @@ fn a_child_that_ignores_the_signal_which_ends_its_command_is_killed() {
 }
 
 #[test]
+fn a_signal_that_arrives_together_with_the_exit_of_the_command_ends_its_children() {
+    // The holder sleeps until the shell's exit has closed the pipe.
+    let script = "$WORK & until [ -s workers ]; do sleep 0.05; done; mkfifo pipe; \
+                  (cat pipe; kill -CONT $PPID) & exec 3>pipe; \
+                  kill -STOP $PPID; kill -TERM $PPID; exit 9";
+    let mut holder = Holder::start(WITHOUT_TERMINAL, script);
+    assert_eq!(holder.wait(), Some(9));
+    holder.assert_workers_end();
+}
+
+#[test]
 fn a_command_that_exits_may_leave_a_server_behind() {
     let script = "$WORK & until [ -s workers ]; do sleep 0.05; done; exit 7";
     let mut holder = Holder::start(WITHOUT_TERMINAL, script);

@@ -3,7 +3,7 @@
 use std::io;
 
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind, signal};
 
 /// The signal that requested the shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,19 +24,40 @@ impl StopSignal {
     }
 }
 
-/// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the
-/// process.
+/// Receives SIGINT and SIGTERM.
+#[derive(Debug)]
+pub struct StopSignals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+}
+
+impl StopSignals {
+    /// From now on, these signals no longer terminate the process.
+    ///
+    /// # Errors
+    /// A signal handler cannot be installed.
+    pub fn listen() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Waits for the next signal. Cancel-safe.
+    pub async fn recv(&mut self) -> StopSignal {
+        tokio::select! {
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = self.terminate.recv() => StopSignal::Terminate,
+        }
+    }
+}
+
+/// Waits for the first of the [`StopSignals`].
 ///
 /// # Errors
 /// A signal handler cannot be installed.
 pub async fn wait_for_stop_signal() -> io::Result<StopSignal> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    // Cancel-safe: `recv` does not lose a signal if the other branch completes first.
-    tokio::select! {
-        _ = interrupt.recv() => Ok(StopSignal::Interrupt),
-        _ = terminate.recv() => Ok(StopSignal::Terminate),
-    }
+    Ok(StopSignals::listen()?.recv().await)
 }
 
 /// From now on, a write beyond the maximum file size of this process (`ulimit -f`) returns an

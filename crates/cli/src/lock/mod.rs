@@ -9,10 +9,10 @@ use std::time::Duration;
 use bitacora_api_types::ErrorCode;
 use bitacora_client::{Error, Lock};
 use bitacora_os::process::{has_terminal, host_name};
-use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
+use bitacora_os::signal::{StopSignal, StopSignals};
 use bitacora_types::{Key, parse_duration};
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::guard::Guard;
 use self::job::Job;
@@ -22,6 +22,8 @@ use super::options::{ClientArgs, parse_duration_within};
 
 /// How long the children of a command may clean up after a signal has ended it.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Makes the runtime look for signals once more.
+const SIGNAL_DELAY: Duration = Duration::from_millis(1);
 
 /// `bitacora lock`.
 #[derive(Debug, clap::Args)]
@@ -145,9 +147,13 @@ async fn run_child(
     guard.watch(&job);
     let mut child = command.spawn().map_err(failed)?;
     job.pid = child.id();
-    job.group = child.id().filter(|_| has_own_group);
+    if has_own_group {
+        job.group = child.id();
+    }
     guard.watch(&job);
 
+    // Not earlier, because the command would not inherit that a signal is ignored.
+    let mut stop_signals = StopSignals::listen().map_err(failed)?;
     let mut lost = std::pin::pin!(lock.keep_alive_until_lost());
     let mut was_asked_to_stop = false;
     let status = loop {
@@ -163,7 +169,7 @@ async fn run_child(
             }
             // Forwards the signal, except for Ctrl-C in a shared group: the terminal has already
             // sent that to the command.
-            Ok(signal) = wait_for_stop_signal() => {
+            signal = stop_signals.recv() => {
                 was_asked_to_stop = true;
                 if has_own_group || signal == StopSignal::Terminate {
                     job.terminate();
@@ -174,6 +180,9 @@ async fn run_child(
     // Another process may get this id now.
     job.pid = None;
     guard.watch(&job);
+
+    // A signal to both processes may be reported after the exit that it has caused.
+    was_asked_to_stop |= timeout(SIGNAL_DELAY, stop_signals.recv()).await.is_ok();
 
     // A command that exits may leave a server behind on purpose. One that was stopped may not have
     // waited for its children, and they must not go on without the lock.
