@@ -237,11 +237,16 @@ fn a_write_that_the_cluster_may_have_forgotten_is_neither_applied_again_nor_deni
     assert_eq!(follower.send(&pay("lost")).code(), "write_cancelled");
     assert_eq!(follower.send(&get("/v1/kv/paid")).text(), "60");
 
-    eventually("a young write is certain", WAIT_TIMEOUT, || {
+    let within_ms = eventually("a young write is certain", WAIT_TIMEOUT, || {
         let cancelled = follower.send(&cancel("lost")).expect_status(200);
         let within_ms = cancelled.field("certain_within_ms").as_u64().unwrap();
         assert!(within_ms < HOUR_MS, "{cancelled}");
-        (within_ms > 3000).then_some(())
+        (within_ms > 3000).then_some(within_ms)
+    });
+    // A follower's clock of the writes stands still between them, so the leader must judge the age.
+    eventually("an older write is certain too", WAIT_TIMEOUT, || {
+        let unsent = follower.send(&with_age(get("/v1/writes/unknown"), within_ms));
+        (unsent.code() == "write_not_found").then_some(())
     });
     eventually("its retry is applied", WAIT_TIMEOUT, || {
         (follower.send(&with_age(pay("young"), 0)).status == 200).then_some(())

@@ -9,6 +9,9 @@ pub(crate) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 /// The id that a client gives to a write, so that it can send the write again.
 pub(crate) const IDEMPOTENCY_KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
+/// How long ago the first attempt of a write was sent.
+pub(crate) const WRITE_AGE_HEADER: HeaderName = HeaderName::from_static("bitacora-write-age-ms");
+
 /// The reason that a client gives for a write.
 pub(crate) const MESSAGE: HeaderName = HeaderName::from_static("bitacora-message");
 

@@ -218,6 +218,7 @@ impl Call {
             deadline: self.deadline,
             may_forward: true,
             is_idempotent: false,
+            first_attempt: None,
             budget: self.budget.clone(),
         }
     }

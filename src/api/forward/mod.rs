@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::RaftId;
+use bitacora_types::{RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use percent_encoding::percent_decode_str;
@@ -24,9 +24,9 @@ use crate::api::app::App;
 use crate::api::common::error::{ApiError, SendError};
 use crate::api::common::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
-    MESSAGE, TRACEPARENT,
+    MESSAGE, TRACEPARENT, WRITE_AGE_HEADER,
 };
-use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
+use crate::store::{ErrorCode, FirstAttempt, Member, Role, StoreError, WriteOutcome};
 
 /// The leader gets a tenth less time than is left, so that its response can arrive in time. These
 /// are the limits of that margin.
@@ -68,6 +68,8 @@ pub(crate) struct Request<'a> {
     pub may_forward: bool,
     /// Whether the leader may get this request twice without harm, although it is no read.
     pub is_idempotent: bool,
+    /// Of the write that this request asks about.
+    pub first_attempt: Option<FirstAttempt>,
     pub budget: Budget,
 }
 
@@ -326,6 +328,10 @@ async fn send(
     }
     if let Some(Ok(trace)) = traceparent(request.trace).map(HeaderValue::try_from) {
         headers.insert(TRACEPARENT, trace);
+    }
+    if let Some(attempt) = request.first_attempt {
+        let age = attempt.age_at(app.store.monotonic_now());
+        headers.insert(WRITE_AGE_HEADER, whole_ms(age).into());
     }
     let forwarded = HttpRequest {
         method: request.method.clone(),

@@ -79,6 +79,7 @@ impl Context {
             deadline: self.deadline,
             may_forward: self.may_forward,
             is_idempotent: false,
+            first_attempt: self.first_attempt,
             budget: self.budget.clone(),
         }
     }

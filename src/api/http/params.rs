@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
+use crate::api::common::headers::WRITE_AGE_HEADER;
 pub(crate) use crate::api::common::params::*;
 use crate::store::{Acks, Consistency, ErrorCode};
 
@@ -117,7 +118,6 @@ pub(crate) const WRITE_AGE: Param = Param::new(
     "How many milliseconds ago the first attempt with this `Idempotency-Key` was sent. If the \
      cluster may have forgotten that attempt, the error is `idempotency_key_evicted`.",
 );
-const WRITE_AGE_HEADER: HeaderName = HeaderName::from_static("bitacora-write-age-ms");
 /// `Bitacora-Message`.
 pub(crate) const MESSAGE: Param = Param::new(
     "Bitacora-Message",

@@ -130,6 +130,7 @@ pub(super) async fn renew(context: &Context, id: LeaseId) -> Result<Duration, Ap
         deadline: Instant::now() + app.config.limits.request_timeout,
         may_forward: true,
         is_idempotent: true,
+        first_attempt: None,
         budget: context.budget.with_class(Class::Critical),
     };
     let renew = || renew_on_leader(&app.store, &context.access, id);

@@ -43,14 +43,6 @@ pub(crate) async fn get_status(
         // Only the leader knows which writes are pending, and which nodes have them.
         let request = context.to_forward(Bytes::new());
         if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
-            // The age is measured on this node, so the leader has responded without it.
-            if context.first_attempt.is_some() {
-                get::wait_until_fresh(&context, options).await?;
-                let found = app.store.find_write(owner, &id);
-                if found.is_none_or(|(_, outcome)| outcome == Outcome::Cancelled) {
-                    check_writes_known(&context)?;
-                }
-            }
             return Ok(Served::Forwarded(response));
         }
     }
