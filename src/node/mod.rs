@@ -746,7 +746,6 @@ impl Node {
         store.spawn_subscription_task(&self.tasks);
         store.spawn_lease_expiry_task(&self.tasks);
         store.spawn_token_expiry_task(&self.tasks);
-        store.spawn_term_start_task(&self.tasks);
         if let Some(path) = &self.config.security.credentials_file {
             store.spawn_credentials_task(path, credentials, &self.tasks);
         }

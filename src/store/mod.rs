@@ -80,7 +80,6 @@ pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};
 
 use self::leases::LeaseDeadlines;
 use self::subscriptions::Registry;
-use self::write_age::TermStart;
 use self::writers::Writers;
 
 /// What a node offers to clients. Clones share one store.
@@ -107,7 +106,6 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
-    term_start: Mutex<TermStart>,
     /// Lets only one large preload run at a time. Its memory is not known in advance, because it
     /// may delete the whole index from a copy of the state.
     large_preload: Mutex<()>,
@@ -172,7 +170,6 @@ impl Store {
             me,
             leases: Arc::default(),
             subscriptions: Mutex::default(),
-            term_start: Mutex::default(),
         };
         Self {
             inner: Arc::new(inner),

@@ -3,21 +3,16 @@
 
 use std::time::Duration;
 
-use bitacora_os::lock;
 use bitacora_state::Owner;
 use bitacora_state::command::{Command, Timing};
-use bitacora_tasks::{OnError, Tasks};
-use bitacora_types::{Term, whole_ms};
-use tokio::time::Instant;
+use bitacora_types::whole_ms;
 
-use super::{Role, Store, StoreError};
+use super::{Role, Status, Store, StoreError};
 
 /// What no clock measures: the time for a connection, and for the way to the node and its leader.
 const TRANSIT_MAX: Duration = Duration::from_secs(2);
 /// The clocks of a client and a leader differ in speed by less than one part in so many.
 const DRIFT_DIVISOR: u32 = 100;
-/// How long one wait for another leader lasts.
-const LEADER_WAIT: Duration = Duration::from_hours(1);
 
 /// When a client has first sent a write, as far as this node knows.
 #[derive(Debug, Clone, Copy)]
@@ -42,47 +37,12 @@ impl FirstAttempt {
     }
 }
 
-/// The newest term that this node has noticed, and its monotonic clock at that moment.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct TermStart {
-    term: Term,
-    at: Duration,
-}
-
 impl Store {
-    /// Notes when each term begins, so that the time before its first write counts too.
-    pub fn spawn_term_start_task(&self, tasks: &Tasks) {
-        let store = self.clone();
-        // It holds nothing between two waits, so it may end at any time.
-        tasks.spawn_until_stopped("term-start", OnError::Log, store.note_term_starts());
-    }
-
-    async fn note_term_starts(self) {
-        loop {
-            let leadership = self.leadership();
-            self.term_start();
-            let deadline = Instant::now() + LEADER_WAIT;
-            self.wait_for_leader_change(&leadership, deadline).await;
-        }
-    }
-
-    fn term_start(&self) -> TermStart {
-        let term = self.term();
-        let mut start = lock(&self.inner.term_start);
-        if start.term < term {
-            let at = self.monotonic_now();
-            *start = TermStart { term, at };
-        }
-        *start
-    }
-
-    fn write_timing(&self, first_attempt: Option<FirstAttempt>) -> Timing {
-        let start = self.term_start();
-        let now = self.monotonic_now();
+    fn write_timing(&self, status: &Status, first_attempt: Option<FirstAttempt>) -> Timing {
         Timing {
-            term: start.term,
-            term_ms: whole_ms(now.saturating_sub(start.at)),
-            age_ms: first_attempt.map(|attempt| attempt.age_max_ms(now)),
+            term: status.term,
+            term_ms: whole_ms(self.inner.consensus.raft.time_as_leader(status)),
+            age_ms: first_attempt.map(|attempt| attempt.age_max_ms(self.monotonic_now())),
         }
     }
 
@@ -93,7 +53,7 @@ impl Store {
         first_attempt: Option<FirstAttempt>,
     ) -> Command {
         if let Command::Idempotent { timing, .. } | Command::Cancel { timing, .. } = &mut command {
-            *timing = Some(self.write_timing(first_attempt));
+            *timing = Some(self.write_timing(&self.status(), first_attempt));
         }
         command
     }
@@ -110,8 +70,7 @@ impl Store {
     ) -> Result<Option<u64>, StoreError> {
         // Only the clock of the leader continues that of the state.
         let status = self.status();
-        let timing = Some(self.write_timing(None))
-            .filter(|timing| status.role == Role::Leader && status.term == timing.term);
+        let timing = (status.role == Role::Leader).then(|| self.write_timing(&status, None));
         let known_ms = self.with_state(|state| state.writes_known_for_ms(owner, timing));
         if let Some(known_ms) = known_ms
             && let Some(attempt) = first_attempt

@@ -345,17 +345,17 @@ impl State {
         timing: Option<Timing>,
     ) -> Result<Outcome, ReadError> {
         let hash = command_hash(command);
-        let repeated = self
+        let mut repeated = self
             .current
             .writes
             .duplicate_outcome(source.owner, id, hash);
         // A cancellation says nothing about an attempt that was evicted before it.
-        let may_be_evicted = matches!(repeated, None | Some(Outcome::Cancelled))
-            && self.current.may_lack_attempt(source.owner, timing);
-        if let Some(outcome) = may_be_evicted
-            .then_some(Outcome::WriteIdEvicted)
-            .or(repeated)
+        if matches!(repeated, None | Some(Outcome::Cancelled))
+            && self.current.may_lack_attempt(source.owner, timing)
         {
+            repeated = Some(Outcome::WriteIdEvicted);
+        }
+        if let Some(outcome) = repeated {
             self.current.advance_write_clock(timing);
             return Ok(outcome);
         }

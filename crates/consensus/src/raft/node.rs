@@ -379,7 +379,7 @@ impl Raft {
     pub fn active_leader<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         let is_active = if status.role == Role::Leader {
             // A new leader has the votes of a majority, even if it has no responses yet.
-            let tenure = || self.inner.followers.time_as_leader(status.term, self.now());
+            let tenure = || self.time_as_leader(status);
             status.voter_count() == 1
                 || status.quorum_age.unwrap_or_else(tenure) <= self.leader_lease()
         } else {
@@ -389,6 +389,14 @@ impl Raft {
             })
         };
         if is_active { status.leader() } else { None }
+    }
+
+    /// How long this node has led, at least, in the term of `status`. Zero if it does not lead.
+    pub fn time_as_leader(&self, status: &Status) -> Duration {
+        if status.role != Role::Leader {
+            return Duration::ZERO;
+        }
+        self.inner.followers.time_as_leader(status.term, self.now())
     }
 
     /// When this node last received a message of a leader, on its monotonic clock.
