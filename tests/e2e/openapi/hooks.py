@@ -41,6 +41,7 @@ RULES = [
     "the token would have no right",
     "a URL cannot name this token",
     "another write has used this Idempotency-Key",
+    "needs the Idempotency-Key of the first attempt",
     "not possible for slow-peer",
     "peer: expected one of",
     # All errors of etcd's API: only etcd describes its messages.
