@@ -87,7 +87,7 @@ impl Export {
         keys.sort_unstable_by_key(|&(key, entry)| (entry.metadata().modify_index, key));
 
         // The header names the last page, so a first pass only counts the pages.
-        let blank = |_: &Key, entry: &IndexEntry| Ok(vec![0; entry.value_len()]);
+        let blank = |_: &Key, entry: &IndexEntry| Ok(vec![0; entry.stored_len()]);
         let layout = self.write_buckets(&keys, &blank, Writer::new(io::sink(), page_size))?;
 
         let out = open(layout.page_count * page_size as u64 + HASH_BYTES);
@@ -102,25 +102,40 @@ impl Export {
         hashed.out.flush()
     }
 
+    /// The value, and then its content type.
     fn load_value(&self, key: &Key, entry: &IndexEntry) -> io::Result<Vec<u8>> {
         let values = self.view.values();
         let loaded = values.load(key, entry).map_err(io::Error::other)?;
-        Ok(loaded.value().as_bytes().to_vec())
+        Ok(loaded.value().stored_bytes().to_vec())
     }
 
     /// Writes all buckets. `keys` must be in the order of their revisions.
     fn write_buckets(
         &self,
         keys: &[(&Key, &IndexEntry)],
-        value_of: &impl Fn(&Key, &IndexEntry) -> io::Result<Vec<u8>>,
+        stored_bytes: &impl Fn(&Key, &IndexEntry) -> io::Result<Vec<u8>>,
         mut writer: Writer<impl Write>,
     ) -> io::Result<Layout> {
-        let puts = keys
-            .iter()
-            .map(|(key, entry)| value_of(key, entry).map(|value| to_key_value(key, entry, value)));
+        let puts = keys.iter().map(|(key, entry)| {
+            stored_bytes(key, entry).map(|stored| to_key_value(key, entry, stored))
+        });
         itertools::process_results(puts, |puts| {
             writer.bucket(schema::KEYS, self.changes(keys, puts))
         })??;
+
+        let has_type = |(_, entry): &&(&Key, &IndexEntry)| entry.stored_len() > entry.value_len();
+        let mut typed = keys.iter().filter(has_type).peekable();
+        if typed.peek().is_some() {
+            let types = typed.map(|(key, entry)| {
+                let change =
+                    schema::typed_change(entry.metadata().modify_index.get(), key.as_bytes());
+                stored_bytes(key, entry)
+                    .map(|mut stored| (change, stored.split_off(entry.value_len())))
+            });
+            itertools::process_results(types, |types| {
+                writer.bucket(schema::CONTENT_TYPES, types)
+            })??;
+        }
 
         let leases = self.view.leases(None);
         let leases = leases.map(|(id, lease)| lease_record(id, lease.ttl_ms));
@@ -196,14 +211,15 @@ fn lease_record(id: LeaseId, ttl_ms: u64) -> Record {
     (id.get().to_be_bytes().into(), lease.encode_to_vec())
 }
 
-fn to_key_value(key: &Key, entry: &IndexEntry, value: Vec<u8>) -> KeyValue {
+fn to_key_value(key: &Key, entry: &IndexEntry, mut stored: Vec<u8>) -> KeyValue {
+    stored.truncate(entry.value_len());
     let metadata = entry.metadata();
     KeyValue {
         key: key.as_bytes().to_vec(),
         create_revision: metadata.create_index.get(),
         mod_revision: metadata.modify_index.get(),
         version: metadata.version,
-        value,
+        value: stored,
         lease: metadata.lease.map_or(0, LeaseId::get),
     }
 }

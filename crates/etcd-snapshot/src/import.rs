@@ -24,6 +24,9 @@ const QUOTED_KEY_CHARS: usize = 100;
 const HASH_CHUNK_BYTES: u64 = 1 << 20;
 const INVALID_CHANGE: Error = Error::Corrupt("a change of a key is not valid");
 
+/// The records of [`schema::CONTENT_TYPES`].
+type ContentTypes = BTreeMap<Vec<u8>, String>;
+
 /// What a snapshot has.
 pub struct Import {
     /// The keys and leases. Its last index is etcd's revision.
@@ -108,12 +111,13 @@ pub(crate) fn import_database(
     }
     let revision = Index::new(revision);
     let leases = read_leases(&mut database)?;
+    let types = read_content_types(&mut database)?;
     let users = count(&mut database, schema::USERS)?;
     let roles = count(&mut database, schema::ROLES)?;
 
     // Each bucket can be read only once, so the second pass opens the database again.
     let database = Database::open(file, length)?;
-    let entries = read_entries(database, changes.positions, &leases, values)?;
+    let entries = read_entries(database, changes.positions, &leases, &types, values)?;
     let state = State::import(revision, entries, &leases);
     Ok(Import {
         state,
@@ -177,6 +181,7 @@ fn read_entries(
     mut database: Database<impl Read + Seek>,
     mut positions: Vec<u64>,
     leases: &BTreeMap<LeaseId, u64>,
+    types: &ContentTypes,
     values: &mut dyn ValueSink,
 ) -> Result<Vec<(Key, IndexEntry)>, Error> {
     positions.sort_unstable();
@@ -186,7 +191,7 @@ fn read_entries(
         position += 1;
         let next_wanted = positions.get(entries.len());
         if next_wanted == Some(&position) {
-            entries.push(to_entry(&decode_change(change)?, leases, values)?);
+            entries.push(to_entry(&decode_change(change)?, leases, types, values)?);
         }
         Ok(())
     })?;
@@ -220,6 +225,16 @@ fn read_leases(database: &mut Database<impl Read + Seek>) -> Result<BTreeMap<Lea
     Ok(leases)
 }
 
+fn read_content_types(database: &mut Database<impl Read + Seek>) -> Result<ContentTypes, Error> {
+    let mut types = BTreeMap::new();
+    database.read_bucket(schema::CONTENT_TYPES, |change, content_type| {
+        let text = str::from_utf8(content_type).map_err(|_| INVALID_CHANGE)?;
+        types.insert(change.to_vec(), text.to_owned());
+        Ok(())
+    })?;
+    Ok(types)
+}
+
 fn count(database: &mut Database<impl Read + Seek>, bucket: &str) -> Result<u64, Error> {
     let mut count = 0;
     database.read_bucket(bucket, |_, _| {
@@ -232,6 +247,7 @@ fn count(database: &mut Database<impl Read + Seek>, bucket: &str) -> Result<u64,
 fn to_entry(
     change: &KeyValue,
     leases: &BTreeMap<LeaseId, u64>,
+    types: &ContentTypes,
     values: &mut dyn ValueSink,
 ) -> Result<(Key, IndexEntry), Error> {
     let unsupported = |reason| {
@@ -248,7 +264,9 @@ fn to_entry(
         // etcd also keeps a key whose lease is missing.
         lease: LeaseId::new(change.lease).filter(|id| leases.contains_key(id)),
     };
-    let value = Value::new(&change.value).map_err(unsupported)?;
+    let content_type = types.get(&schema::typed_change(change.mod_revision, &change.key));
+    let value = Value::with_content_type(&change.value, content_type.map_or("", String::as_str))
+        .map_err(unsupported)?;
     let key = Key::new(&change.key).map_err(unsupported)?;
     let entry = values.index_entry(value, metadata).map_err(Error::Store)?;
     Ok((key, entry))

@@ -8,6 +8,8 @@ pub(crate) const KEYS: &str = "key";
 pub(crate) const LEASES: &str = "lease";
 /// The bucket that has the [`COMPACTIONS`].
 pub(crate) const META: &str = "meta";
+/// Only bitacora reads this bucket, which maps a [`typed_change`] to its content type.
+pub(crate) const CONTENT_TYPES: &str = "bitacoraContentTypes";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
 /// The buckets that an export leaves empty, because `etcdutl snapshot restore` replaces their
@@ -26,6 +28,11 @@ pub(crate) const EMPTY_BUCKETS: [&str; 7] = [
 pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The length of the SHA-256 hash at the end of a snapshot.
 pub(crate) const HASH_BYTES: u64 = 32;
+
+/// A key of [`CONTENT_TYPES`]. It has the revision, so that a later put in etcd gets no type.
+pub(crate) fn typed_change(revision: u64, key: &[u8]) -> Vec<u8> {
+    [&revision.to_be_bytes(), key].concat()
+}
 
 /// The key of a change.
 #[derive(Debug, Clone, Copy)]

@@ -45,6 +45,27 @@ fn keys_and_leases_survive_an_export_and_an_import() {
 }
 
 #[test]
+fn content_types_survive_an_export_and_an_import() {
+    let mut state = sample(3);
+    let json = bitacora_types::Value::with_content_type("true", "application/json").unwrap();
+    let pairs = ["a", "z"].map(|key| (key.parse().unwrap(), json.clone()));
+    let proposal = Proposal {
+        wall_unix_ms: 0,
+        origin: "node1".parse().unwrap(),
+        principal: None,
+        annotation: Annotation::default(),
+        command: Command::put_all(pairs.into()),
+    };
+    let at = Position {
+        term: Term::new(1),
+        index: state.current().next_index(),
+    };
+    state.apply(at, Some(proposal)).unwrap();
+    let after = import(Cursor::new(export(&state))).unwrap().state.view();
+    assert!(after.iter().eq(state.view().iter()));
+}
+
+#[test]
 fn the_deletions_of_the_newest_revision_are_kept() {
     let mut state = sample(3);
     let key = "key/00001".parse().unwrap();
