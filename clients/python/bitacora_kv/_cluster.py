@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
-from ._errors import Conflict, NotAllowed, NotApplied, Unknown
+from ._errors import Conflict, Error, NotAllowed, NotApplied, Unknown
 from ._values import (
     At,
     Change,
@@ -296,10 +296,16 @@ class Cluster:
             write,
         )
 
+    def _page(self, query: Json) -> Steps[Json]:
+        response = yield from self.request("GET", "/v1/kv", query)
+        if "items" not in response:
+            raise Error(f"the response of {self.url} is not a page of keys; check that URL")
+        return response
+
     def read(self, key: str, at: At | None = None, stale: bool = False) -> Steps[tuple[Item, int]]:
         """Read a key. Also return the index of what was read."""
         query = {"key": key_bytes(key)} | read_query(stale, at)
-        response = yield from self.request("GET", "/v1/kv", query)
+        response = yield from self._page(query)
         found = (
             item(response["items"][0]) if response["items"] else Item(key, None, 0, exists=False)
         )
@@ -318,7 +324,7 @@ class Cluster:
         start, at = cursor or ("", at)
         query = {"prefix": key_bytes(prefix), "limit": PAGE_SIZE, "cursor": start}
         query |= {"keys_only": str(keys_only).lower(), **read_query(stale, at)}
-        response = yield from self.request("GET", "/v1/kv", query)
+        response = yield from self._page(query)
         start, at = response["next_cursor"], response["index"]
         return [item(found) for found in response["items"]], None if start is None else (start, at)
 
@@ -358,8 +364,8 @@ class Cluster:
         self, key: str, value: Value, ttl: float | None, if_index: int | None, lease: str | None
     ) -> Steps[Receipt]:
         """Set a key."""
-        kind, data = encode(value)
-        headers = {"Content-Type": kind}
+        kind, data = encode(key, value)
+        headers = {"Content-Type": kind} if kind else {}
         if if_index is not None:
             headers |= {"If-Match": str(if_index)} if if_index else {"If-None-Match": "*"}
         query = {} if ttl is None else {"ttl": milliseconds(ttl)}

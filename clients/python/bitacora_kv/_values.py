@@ -18,7 +18,22 @@ Value: TypeAlias = str | bytes | bool | int | float | Mapping[str, Any] | Sequen
 """A storable value: text, bytes, or anything that `json.dumps` takes."""
 At: TypeAlias = int | datetime | timedelta
 """An earlier state: after an index, at a time, or this long ago."""
-TEXT_TYPES = ("text/", "application/yaml", "application/toml")
+TEXT_TYPES = ("text/", "application/yaml", "application/x-yaml", "application/toml")
+DOCUMENT_EXTENSIONS = (".yaml", ".yml", ".toml")
+TEXT = "text/plain; charset=utf-8"
+BYTES = "application/octet-stream"
+
+
+class _TypedText(str):
+    """Text that was read with a content type, which it keeps when it is written."""
+
+    content_type: str
+
+
+class _TypedBytes(bytes):
+    """The same for bytes."""
+
+    content_type: str
 
 
 class Unreadable(Enum):
@@ -154,19 +169,22 @@ def key_bytes(key: str) -> bytes:
     return key.encode("utf-8", "surrogateescape")
 
 
-def encode(value: Value) -> tuple[str, bytes]:
-    """Return the content type and the bytes of a value."""
-    if isinstance(value, str):
-        return "text/plain; charset=utf-8", value.encode()
+def encode(key: str, value: Value) -> tuple[str, bytes]:
+    """Return the content type, which may be empty, and the bytes of a value."""
+    kind = value.content_type if isinstance(value, _TypedText | _TypedBytes) else ""
+    if isinstance(value, str) and not _is_json(kind):
+        # Without a type, the node keeps that of the key.
+        is_document = isinstance(key, str) and key.lower().endswith(DOCUMENT_EXTENSIONS)
+        return kind or ("" if is_document else TEXT), value.encode()
     if isinstance(value, bytes | bytearray | memoryview):
-        return "application/octet-stream", bytes(value)
+        return kind or BYTES, bytes(value)
     text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    return "application/json", text.encode()
+    return kind or "application/json", text.encode()
 
 
 def put(key: str, value: Value) -> Json:
     """Return the operation that sets a key."""
-    kind, data = encode(value)
+    kind, data = encode(key, value)
     return {"op": "put", **key_fields(key), **_fields("value", data), "content_type": kind}
 
 
@@ -181,7 +199,8 @@ def item(document: Json, index: int = 0) -> Item:
     if document.get("damaged"):
         return Item(key, Unreadable.DAMAGED, index)
     try:
-        value = _decode(_data(document, "value"), document.get("content_type", ""))
+        content_type = document.get("content_type", "")
+        value = _with_type(_decode(_data(document, "value"), content_type), content_type)
     except (ValueError, RecursionError) as error:
         value = InvalidValue(f"the value of {key!r} is not valid JSON: {error}. Write a valid one")
     return Item(key, value, index)
@@ -236,11 +255,29 @@ def _data(document: Json, name: str) -> bytes:
     return str(document.get(name, "")).encode()
 
 
+def _essence(content_type: str) -> str:
+    return content_type.partition(";")[0].strip().lower()
+
+
+def _is_json(content_type: str) -> bool:
+    kind = _essence(content_type)
+    return kind == "application/json" or kind.endswith("+json")
+
+
+def _with_type(value: Any, content_type: str) -> Any:
+    """Attach a content type that `encode` would not give the value."""
+    if content_type in ("", TEXT, BYTES) or not isinstance(value, str | bytes):
+        return value
+    typed = _TypedText(value) if isinstance(value, str) else _TypedBytes(value)
+    typed.content_type = content_type
+    return typed
+
+
 def _decode(data: bytes, content_type: str) -> Any:
-    kind = content_type.partition(";")[0].strip().lower()
-    if kind == "application/json" or kind.endswith("+json"):
+    kind = _essence(content_type)
+    if _is_json(kind):
         return json.loads(data.decode())
-    if kind and not kind.startswith(TEXT_TYPES):
+    if kind and not kind.startswith(TEXT_TYPES) and not kind.endswith("+yaml"):
         return data
     try:
         return data.decode()

@@ -371,3 +371,28 @@ def test_the_asynchronous_client_does_the_same(kv: Client, cluster: Cluster) -> 
             await use(other)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("content_type", "data"),
+    [("application/yaml", b"a: 1"), ("application/json", b'"on"'), ("image/png", b"\xff")],
+)
+def test_a_value_that_is_copied_keeps_its_type(
+    cluster: Cluster, content_type: str, data: bytes
+) -> None:
+    url = f"{cluster.urls[0]}/v1/kv/typed"
+    write = urllib.request.Request(url, data, {"Content-Type": content_type}, method="PUT")
+    urllib.request.urlopen(write).close()
+    with bitacora_kv.connect(f"{cluster.urls[0].upper()}/#keys, ") as kv:
+        kv["typed/copy"] = kv["typed"]
+    with urllib.request.urlopen(f"{url}/copy") as copy:
+        assert (copy.headers["Content-Type"], copy.read()) == (content_type, data)
+
+
+def test_a_changed_document_keeps_its_type(cluster: Cluster, kv: Client) -> None:
+    url = f"{cluster.urls[0]}/v1/kv/app.yaml"
+    headers = {"Content-Type": "application/yaml"}
+    urllib.request.urlopen(urllib.request.Request(url, b"a: 1", headers, method="PUT")).close()
+    kv["app.yaml"] = kv["app.yaml"].replace("1", "2")
+    with urllib.request.urlopen(url) as changed:
+        assert (changed.headers["Content-Type"], changed.read()) == ("application/yaml", b"a: 2")

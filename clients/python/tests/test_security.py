@@ -11,6 +11,7 @@ from cluster import TIMEOUT_S, Node, bitacora, wait_until_ready
 
 import bitacora_kv
 from bitacora_kv import Client, NotAllowed, NotApplied
+from bitacora_kv._http import _read_text
 
 APP: dict[str, Any] = {"read": ["app/"], "write": ["app/"]}
 """The rights of a token for the keys that start with app/."""
@@ -122,3 +123,13 @@ def test_the_login_is_used_only_for_its_nodes(
     other_name = f"localhost:{secure.node.port}"
     with bitacora_kv.connect(other_name, TIMEOUT_S) as kv, pytest.raises(NotAllowed):
         kv["login"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+    file = tmp_path / "token"
+    file.write_text("bita_0", encoding=encoding)
+    assert _read_text(file) == "bita_0"
+    file.write_bytes(b"\xf1")
+    with pytest.raises(ValueError, match="UTF-8"):
+        _read_text(file)
