@@ -4,11 +4,12 @@ import { useMemo, useState } from 'preact/hooks';
 import { Command, ErrorNotice, KeyName, Loading } from '../components/controls';
 import { announceWrite, ConflictNotice, WriteDialog } from '../components/dialog';
 import { KeyDiffs } from '../components/diff';
-import { origin, shellQuote, useLoad } from '../lib/api';
-import { type Bytes, compareBytes, formatKey, fromText, SLASH } from '../lib/bytes';
+import { origin, useLoad } from '../lib/api';
+import { type Bytes, compareBytes, formatKey, fromText, SLASH, toText } from '../lib/bytes';
 import { count, countKeys, t, tally } from '../lib/i18n';
 import { recordHash, toHash } from '../lib/location';
 import { type Scope, useSession } from '../lib/session';
+import { canPass, quote } from '../lib/shell';
 import type { Receipt } from '../lib/types';
 import { describeProgress, describeScope, Moment, pairToDiff } from './parts';
 import { type Pair, readPairs } from './read';
@@ -33,13 +34,28 @@ function toGlob(key: Bytes) {
     return Uint8Array.from(bytes);
 }
 
+/** Undefined if a shell cannot pass one of the keys. */
 function command({ scope: { key, prefix }, to }: Props, prunes: boolean, excluded: Bytes[]) {
+    if (![key ?? prefix, ...excluded].every(canPass)) return undefined;
+    const shellQuote = (bytes: Bytes) => quote(toText(bytes)!);
     const words = [`bitacora rollback --to ${to} --url ${origin}`];
     if (prunes) words.push('--prune');
     for (const name of excluded) words.push(`--exclude=${shellQuote(toGlob(name))}`);
     if (key) words.push(`-- ${shellQuote(key)}`);
     else words.push(prefix.length ? `--prefix=${shellQuote(prefix)}` : '--all');
     return words.join(' ');
+}
+
+function BatchCommand({ line }: { line?: string }) {
+    if (line !== undefined) return <Command line={line} />;
+    return (
+        <p>
+            {t(
+                'No command is shown: a key is not text, or ends with a line end.',
+                'No se muestra la orden: una clave no es texto, o termina en un salto de línea.',
+            )}
+        </p>
+    );
 }
 
 function LeftAloneNotice({ keys, why, tone }: { keys: LeftAlone; why: string; tone: string }) {
@@ -212,7 +228,7 @@ export function RollbackDialog(props: Props) {
                             'Esta orden lo escribe por lotes:',
                         )}
                     </p>
-                    <Command line={command(props, prunes, excluded)} />
+                    <BatchCommand line={command(props, prunes, excluded)} />
                 </div>
             )}
             {plan && <LeftAloneNotices plan={plan} />}

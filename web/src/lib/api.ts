@@ -1,7 +1,8 @@
 // Requests to one node: the one that served the UI, or another member after a failover.
 
 import { useEffect, useState } from 'preact/hooks';
-import { type Bytes, fromText, hasHiddenChars, toHex, toText } from './bytes';
+import { fromText, toHex } from './bytes';
+import { isVisible, printf, quote } from './shell';
 import { readStored, store } from './storage';
 
 export let token = readStored<string>('sessionStorage', 'token') ?? '';
@@ -281,16 +282,6 @@ export function useAction() {
     return { ...state, run, clear: () => setState(({ isBusy }) => ({ isBusy })) };
 }
 
-const quoted = (word: string) =>
-    /^[\w./:%-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
-
-/** A key as one word for a shell. A terminal would act on its control characters when pasted. */
-export function shellQuote(bytes: Bytes) {
-    const text = toText(bytes);
-    if (text !== undefined && !hasHiddenChars(text)) return quoted(text);
-    return `$'\\x${toHex(bytes).replaceAll(' ', '\\x')}'`;
-}
-
 /** The same request as a command line. It never has the token itself. */
 export function curl({ method, path, headers = {}, body }: Request) {
     const args = ['curl'];
@@ -298,9 +289,11 @@ export function curl({ method, path, headers = {}, body }: Request) {
     if (token) args.push('--oauth2-bearer "$BITACORA_TOKEN"');
     if (method) args.push('-X', method);
     for (const [name, value] of Object.entries(headers))
-        args.push('-H', quoted(`${name}: ${value}`));
-    args.push(quoted(origin + path));
+        args.push('-H', quote(`${name}: ${value}`));
+    args.push(quote(origin + path));
+    if (body !== undefined && !isVisible(body))
+        return `${printf(fromText(body))} | ${args.join(' ')} --data-binary @-`;
     // After -d, a text that begins with @ names a file.
-    if (body !== undefined) args.push(body.startsWith('@') ? '--data-raw' : '-d', quoted(body));
+    if (body !== undefined) args.push(body.startsWith('@') ? '--data-raw' : '-d', quote(body));
     return args.join(' ');
 }
