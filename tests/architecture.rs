@@ -83,6 +83,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "std::fs",
         &[
             "crates/os/src/disk.rs",
+            "crates/os/src/file_access.rs",
             "crates/os/src/process.rs",
             "crates/config/src/load.rs",
             "crates/backups/src/restore/source.rs",

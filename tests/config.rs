@@ -542,7 +542,7 @@ fn sizes_and_durations_have_units() {
     );
     let error = load(&parse_flags("--drain-timeout 500 --log-keep-bytes 4x"), []).unwrap_err();
     for part in [
-        "(ms, s, m, h, d) from 1ms to 1h",
+        "(ms, s, m, h, d, w) from 1ms to 1h",
         "a size (B, KiB, MiB, GiB), found",
     ] {
         assert!(error.to_string().contains(part), "{error}");
@@ -586,4 +586,34 @@ fn an_https_url_is_accepted_only_with_a_secret() {
 fn a_segment_size_is_rounded_up_to_whole_blocks() {
     let config = load(&parse_flags("--segment-size-bytes 1MB"), []).unwrap();
     assert_eq!(config.log.segment_size_bytes, 245 * 4096);
+}
+
+#[test]
+fn values_are_understood_as_people_type_them_or_their_fault_is_named() {
+    let load = |name: &str, value: &str| {
+        let variables = [(format!("BITACORA_{name}"), value.to_owned())];
+        bitacora_config::load::from_text("node_id = 'a'", variables)
+    };
+    for (name, typed, clean) in [
+        ("LOG_FORMAT", "JSON\r", "json"),
+        ("PREFERRED_LEADER", "True", "true"),
+        ("HISTORY_MAX_AGE", "1D 12H", "36h"),
+        (
+            "PEERS",
+            " a=http://127.0.0.1:5000, ",
+            "a=http://127.0.0.1:5000",
+        ),
+    ] {
+        assert_eq!(load(name, typed).unwrap(), load(name, clean).unwrap());
+    }
+    for (name, typed, cause) in [
+        ("DATA_DIR", "data\r", "carriage return"),
+        ("BACKUP_DIR", "\"backups\"", "quotes"),
+        ("LOG_LEVEL", "'info'", "quotes"),
+        ("HISTORY_MAX_AGE", "6M", "months"),
+        ("PEERS", ",", "only commas"),
+    ] {
+        let error = load(name, typed).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
 }

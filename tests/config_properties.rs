@@ -171,7 +171,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
         OptionKind::Switch(_) => {
             prop_oneof![Just("true".to_owned()), Just("false".to_owned())].boxed()
         }
-        OptionKind::Text(_) => match name {
+        OptionKind::Text(_) | OptionKind::Path(_) => match name {
             "node_id" => "node[1-3]|[a-zA-Z0-9._-]{1,10}".boxed(),
             "listen" => "(127\\.0\\.0\\.1|0\\.0\\.0\\.0|\\[::\\]):[1-9][0-9]{3}".boxed(),
             "etcd_listen" => "|(127\\.0\\.0\\.1|0\\.0\\.0\\.0):2379".boxed(),
@@ -223,7 +223,7 @@ fn as_file(options: &[(&'static str, String)]) -> String {
     let line = |(name, value): &(&'static str, String)| {
         let row = OPTIONS.iter().find(|row| row.name == *name).unwrap();
         match row.kind {
-            OptionKind::Text(_) | OptionKind::Time(..) => {
+            OptionKind::Text(_) | OptionKind::Path(_) | OptionKind::Time(..) => {
                 format!("{name} = {}\n", serde_json::to_string(value).unwrap())
             }
             OptionKind::Number(..) | OptionKind::Size(..) | OptionKind::Switch(_) => {

@@ -20,7 +20,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::common::paths::KV_PREFIX;
 use super::http::admin::faults::parse_fault;
-use super::http::data::{put, txn};
+use super::http::data::{put, txn_json};
 use super::http::params::{self, Params};
 use super::server::h2_authority;
 use crate::api::common::proposal_messages::{self, Write, WriteResult};
@@ -91,7 +91,7 @@ fn frame(bytes: &[u8]) {
 }
 
 fn transaction(bytes: &[u8]) {
-    let Ok(parsed) = txn::parse(bytes) else {
+    let Ok(parsed) = txn_json::parse(bytes) else {
         return;
     };
     let Ok(origin) = "fuzz".parse() else {
@@ -222,7 +222,11 @@ fn body(bytes: &Bytes) {
     let sizes = pairs
         .iter()
         .map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
-    assert!(sizes.sum::<usize>() <= bytes.len(), "larger than the body");
+    // Two bytes of UTF-16 may become three.
+    assert!(
+        sizes.sum::<usize>() <= bytes.len() * 3 / 2,
+        "larger than the body"
+    );
     let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();
     assert_eq!(keys.len(), pairs.len(), "a key twice");
     assert!(!pairs.is_empty(), "an empty object must be refused");

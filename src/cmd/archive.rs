@@ -10,7 +10,7 @@ use bitacora_backups::{
 };
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::{Exit, run_until_signal};
-use bitacora_cli::output::{self, count, shell_quote};
+use bitacora_cli::output::{self, count};
 use bitacora_cli::progress;
 use bitacora_config::{Location, LogConfig, MEMORY_PER_STATE_BYTE, describe_oversized_state, load};
 use bitacora_etcd_snapshot::Import;
@@ -18,7 +18,7 @@ use bitacora_os::clock::rfc3339;
 use bitacora_os::{Os, process};
 use bitacora_state::snapshot::{self, HistorySummary};
 use bitacora_tasks::{StopToken, Tasks};
-use bitacora_types::{Index, parse_size, whole_ms};
+use bitacora_types::{Index, ShellCommand, parse_size, whole_ms};
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
 use serde_json::{Value as Json, json};
 
@@ -266,7 +266,7 @@ fn describe_alternatives(
     alternatives: &[Alternative],
     requested: Target,
 ) -> Vec<String> {
-    let folder = shell_quote(folder);
+    let restore = ShellCommand::new("bitacora restore").path(folder);
     let mut lines = Vec::new();
     let mut previous = None;
     for Alternative { branch, target } in alternatives {
@@ -279,7 +279,7 @@ fn describe_alternatives(
             Target::Time { unix_ms } => format!(" --to {}", rfc3339(unix_ms)),
         };
         lines.push(format!(
-            "    bitacora restore {folder} --head {}{to} --data-dir DIRECTORY",
+            "    {restore} --head {}{to} --data-dir DIRECTORY",
             branch.id
         ));
     }

@@ -21,6 +21,7 @@ pub struct CompletionsArgs {
 #[derive(Debug, clap::Args)]
 pub struct ManArgs {
     /// Output directory for the man pages
+    #[arg(value_parser = bitacora_types::parse_path)]
     dir: PathBuf,
 }
 

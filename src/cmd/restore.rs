@@ -9,7 +9,6 @@ use bitacora_backups::{Archive, HashCheck, Loaded};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
-use bitacora_cli::output::shell_quote;
 use bitacora_cli::output::{self, OutputFormat};
 use bitacora_client::tools::authority;
 use bitacora_config::{Location, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE};
@@ -21,7 +20,7 @@ use bitacora_os::disk::is_disk_failure;
 use bitacora_state::{StateView, Token};
 use bitacora_tables::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::{Index, NodeName, NodeUrl};
+use bitacora_types::{Index, NodeName, NodeUrl, ShellCommand};
 use serde_json::{Map, Value as Json, json};
 
 use super::archive::{
@@ -45,7 +44,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// The data directory of the new node: it must be empty or not exist
-    #[arg(long, value_name = "DIRECTORY", value_parser = bitacora_config::parse_path)]
+    #[arg(long, value_name = "DIRECTORY", value_parser = bitacora_types::parse_path)]
     data_dir: PathBuf,
     /// The name of the new node
     #[arg(long, value_name = "NAME", default_value = "node1")]
@@ -266,13 +265,11 @@ fn next_steps(args: &RestoreArgs, view: &StateView) -> String {
         advertise: url,
         ..
     } = args;
-    let dir = shell_quote(&data_dir.to_string_lossy());
-    let listen = listen_address(url);
-    let listen = shell_quote(&listen);
-    let serve = format!(
-        "bitacora serve --node-id {name} --data-dir {dir} --advertise {} --listen {listen}",
-        shell_quote(url.as_str())
-    );
+    let serve = ShellCommand::new("bitacora serve")
+        .option("--node-id", name.as_str())
+        .option("--data-dir", data_dir.as_os_str().as_encoded_bytes())
+        .option("--advertise", url.as_str())
+        .option("--listen", listen_address(url));
     let others =
         format!("Then start each other node with an empty data directory and --join {url}");
     if data_dir == Path::new(SERVICE_DATA_DIR) {
@@ -307,8 +304,9 @@ fn up_command(args: &RestoreArgs) -> Option<String> {
     if parent == Path::new("") {
         return None;
     }
-    let dir = shell_quote(&parent.to_string_lossy());
-    Some(format!("bitacora up --data-dir {dir} --base-port {port}"))
+    let up = ShellCommand::new("bitacora up")
+        .option("--data-dir", parent.as_os_str().as_encoded_bytes());
+    Some(format!("{up} --base-port {port}"))
 }
 
 /// The listen address for a URL: all interfaces, unless the URL is local.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bitacora_api_types::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_consensus::members::plan::plan_stop;
-use bitacora_types::NodeName;
+use bitacora_types::{NodeName, ShellCommand};
 use itertools::Itertools;
 
 use crate::store::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
@@ -370,14 +370,16 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
     let Some((member, _)) = best else {
         return "restore your last backup, as docs/backups.md describes".into();
     };
+    let name = &member.name;
+    let backup = ShellCommand::new("bitacora backup state.bitacora --stale")
+        .option("--url", member.client_url.to_string());
+    let restore = ShellCommand::new("bitacora restore state.bitacora")
+        .option("--node-id", name.to_string())
+        .option("--advertise", member.url.to_string());
     format!(
-        "save the data of {name}: `bitacora backup state.bitacora --stale --url {}`. The last \
-         writes may be missing. With systemd or Kubernetes, continue with \
-         docs/backups.md#restore. Otherwise stop all nodes, and run `bitacora restore \
-         state.bitacora --node-id {name} --advertise {} --data-dir restored/{name}` on its host",
-        member.client_url,
-        member.url,
-        name = member.name
+        "save the data of {name}: `{backup}`. The last writes may be missing. With systemd or \
+         Kubernetes, continue with docs/backups.md#restore. Otherwise stop all nodes, and run \
+         `{restore} --data-dir restored/{name}` on its host"
     )
 }
 

@@ -2,6 +2,7 @@
 //! files that cannot be reloaded, and tokens and certificates that expire soon.
 
 use bitacora_api_types::Security;
+use bitacora_types::ShellCommand;
 
 use super::{DiagnosisInput, Finding, MemberReport, Report, Severity};
 
@@ -96,8 +97,9 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
             descriptions.join(", ")
         ),
         format!(
-            "for each one: extend it with `bitacora token renew {name}`, replace it with \
-             `bitacora token rotate {name}`, or revoke it if no client uses it"
+            "for each one: extend it with `{}`, replace it with `{}`, or revoke it if no client uses it",
+            token_command("renew", &name),
+            token_command("rotate", &name)
         ),
     ))
 }
@@ -126,8 +128,10 @@ pub(super) fn anonymous_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
             names.join(", ")
         ),
         format!(
-            "check each with `bitacora token list`. If it is yours, run `bitacora token keep \
-             {name}` as an administrator; otherwise `bitacora token revoke {name}`"
+            "check each with `bitacora token list`. If it is yours, run `{}` as an \
+             administrator; otherwise `{}`",
+            token_command("keep", &name),
+            token_command("revoke", &name)
         ),
     ))
 }
@@ -287,6 +291,10 @@ fn next_rotation_step(input: &DiagnosisInput<'_>, reference: &Security) -> Strin
     }
     let trusting_old = nodes_where(input, |security| security.keys.contains(old_key));
     format!("copy the file to {trusting_old}, which still trust the old key")
+}
+
+fn token_command(action: &str, name: &impl ToString) -> ShellCommand {
+    ShellCommand::new(format!("bitacora token {action}")).operands(&[name.to_string()])
 }
 
 #[cfg(test)]

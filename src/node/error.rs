@@ -8,7 +8,7 @@ use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
 use bitacora_os::disk;
 use bitacora_security::keyring::KeyringError;
 use bitacora_tasks::TaskFailure;
-use bitacora_types::{NodeName, NodeUrl};
+use bitacora_types::{NodeName, NodeUrl, ShellCommand};
 use bitacora_wal::WalError;
 
 /// Why a node could not start or had to stop.
@@ -44,9 +44,12 @@ pub enum NodeError {
          {configured}. It has contacted nobody. If that address is a mistake, correct advertise, \
          peers or listen. If {name} has moved, and will never run at its old address again, start \
          it with --moved-from {recorded}. If this is a copy, make it an independent cluster with \
-         its own secret and backup_dir, and without peers and join: run `bitacora backup copy.bitacora --data-dir {dir}`, and \
-         then `bitacora restore copy.bitacora --node-id {name} --advertise {configured} --data-dir \
-         NEW_DIRECTORY`"
+         its own secret and backup_dir, and without peers and join: run `{}`, and \
+         then `{} --data-dir NEW_DIRECTORY`",
+        ShellCommand::new("bitacora backup copy.bitacora").option("--data-dir", .dir),
+        ShellCommand::new("bitacora restore copy.bitacora")
+            .option("--node-id", .name.as_str())
+            .option("--advertise", .configured.as_str())
     )]
     AddressChanged {
         dir: String,
@@ -98,9 +101,10 @@ pub enum NodeError {
     #[error(
         "this node has founded a cluster of its own, but {leader} calls it as a member of another \
          one: it may have lost its disk. It serves nothing, and has kept its data. To rejoin, save \
-         what was written here with `bitacora backup own.bitacora --data-dir {dir}`, move {dir} away, \
+         what was written here with `{}`, move {dir} away, \
          and start the node again. To keep it as a cluster of its own, remove it from the other one \
-         with `bitacora cluster remove`, and delete the file {dir}/claimed"
+         with `bitacora cluster remove`, and delete the file {dir}/claimed",
+        ShellCommand::new("bitacora backup own.bitacora").option("--data-dir", .dir)
     )]
     Claimed { leader: String, dir: String },
     #[error(

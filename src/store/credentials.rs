@@ -6,7 +6,7 @@
 //! - No error and no log line contains a token.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,7 +30,6 @@ use super::{Role, Store, StoreError};
 
 const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-const FILE_MAX_BYTES: usize = 1 << 20;
 
 /// What a node knows about a token, or about the rights of a certificate.
 pub enum TokenLookup {
@@ -223,11 +222,7 @@ impl Credentials {
 
 fn read_text(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     let file = disk.open(path, OpenMode::Read)?;
-    let text = io::read_to_string(FileReader::new(&*file).take(FILE_MAX_BYTES as u64 + 1))?;
-    if text.len() > FILE_MAX_BYTES {
-        return Err(io::Error::other("it is larger than 1 MiB"));
-    }
-    Ok(text)
+    bitacora_types::read_text(FileReader::new(&*file))
 }
 
 /// Turns a declaration into a token. Reads its token file, whose path is relative to `dir`.

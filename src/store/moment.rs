@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_state::CLOCK_SKEW_MAX_MS;
-use bitacora_types::{Index, parse_duration};
+use bitacora_types::{Index, ValidationError, parse_duration, parse_index};
 
 const DAY_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Moment {
     Index(Index),
-    /// The first and the last millisecond since 1970 of a day in UTC, a second or a millisecond.
+    /// The first and the last millisecond since 1970 of a day in UTC, or of a smaller unit.
     Time {
         first_ms: u64,
         last_ms: u64,
@@ -32,30 +32,52 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(index) = text.parse() {
+        if let Ok(index) = parse_index(text) {
             return Ok(Self::Index(Index::new(index)));
         }
-        let moment = match text {
-            "today" => Some(Self::Day(Duration::ZERO)),
-            "yesterday" => Some(Self::Day(Duration::from_millis(DAY_MS))),
-            text => parse_age(text)
-                .map(Self::Age)
-                .or_else(|| Self::parse_time(text)),
+        match parse_duration(text) {
+            Ok(age) => return Ok(Self::Age(age)),
+            Err(ambiguous @ ValidationError::MonthsOrMinutes(_)) => return Err(ambiguous.into()),
+            Err(_) => {}
+        }
+        let moment = match text.trim().to_ascii_uppercase().as_str() {
+            "TODAY" => Some(Self::Day(Duration::ZERO)),
+            "YESTERDAY" => Some(Self::Day(Duration::from_millis(DAY_MS))),
+            time => Self::parse_time(time),
         };
-        let expected = "an index, an age like 1h30m, a date like 2026-12-31 or yesterday, or a \
-                        time like 2026-12-31T23:59:00Z";
+        let expected = if text.contains(':') {
+            "a time with its date and its zone, like 2026-12-31T23:59Z or \
+             2026-12-31T23:59:00+01:00, whose + is %2B in a URL"
+        } else {
+            "an index, an age in whole numbers like 1h30m, a date like 2026-12-31 or yesterday, or a time like \
+             2026-12-31T23:59Z"
+        };
         moment.ok_or_else(|| format!("must be {expected}, found {text:?}"))
     }
 }
 
 impl Moment {
-    /// Parses a time or a date in RFC 3339. It lasts as long as its smallest unit.
+    /// Parses a date, or a time in RFC 3339 whose seconds are optional. It lasts as long as its
+    /// smallest unit.
     fn parse_time(text: &str) -> Option<Self> {
-        let (first_ms, length_ms) = match parse_rfc3339(text) {
-            Some(unix_ms) if text.contains('.') => (unix_ms, 1),
-            Some(unix_ms) => (unix_ms, 1000),
-            None => (parse_rfc3339(&format!("{text}T00:00:00Z"))?, DAY_MS),
+        let (rfc3339, length_ms) = match text.split_once(['T', ' ']) {
+            None => (format!("{text}T00:00:00Z"), DAY_MS),
+            Some((date, time)) => {
+                let (clock, zone) = time.split_at(time.find(['Z', '+', '-', ' '])?);
+                let mut zone = zone.trim_start().replace("UTC", "Z");
+                // As git and `date` print it.
+                if zone.len() == "+0100".len() && zone.is_ascii() {
+                    zone.insert(3, ':');
+                }
+                let (seconds, length_ms) = match clock.split(':').nth(2) {
+                    None => (":00", 60_000),
+                    Some(seconds) if seconds.contains('.') => ("", 1),
+                    Some(_) => ("", 1000),
+                };
+                (format!("{date}T{clock}{seconds}{zone}"), length_ms)
+            }
         };
+        let first_ms = parse_rfc3339(&rfc3339)?;
         Some(Self::Time {
             first_ms,
             last_ms: first_ms + (length_ms - 1),
@@ -102,40 +124,30 @@ impl Moment {
     }
 }
 
-/// Parses a sum of durations, which may have weeks: `1w`, `1h30m`.
-fn parse_age(text: &str) -> Option<Duration> {
-    if text.is_empty() {
-        return None;
-    }
-    // A part ends where a digit follows a unit.
-    let parts = text
-        .as_bytes()
-        .chunk_by(|byte, next| byte.is_ascii_digit() || !next.is_ascii_digit());
-    let mut age = Duration::ZERO;
-    for part in parts {
-        let part = str::from_utf8(part).ok()?;
-        let duration = match part.strip_suffix('w') {
-            Some(weeks) => parse_duration(&format!("{weeks}d")).ok()?.checked_mul(7)?,
-            None => parse_duration(part).ok()?,
-        };
-        age = age.checked_add(duration)?;
-    }
-    Some(age)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn an_age_is_a_sum_of_durations() {
-        assert_eq!(parse_age("1h30m"), Some(Duration::from_mins(90)));
-        assert_eq!(
-            parse_age("1w5ms"),
-            Some(Duration::from_millis(7 * DAY_MS + 5))
-        );
-        for invalid in ["", "w", "1h30", "1mw", "h1", "1é", "2026-12-31"] {
-            assert_eq!(parse_age(invalid), None, "{invalid}");
+    fn a_time_lasts_as_long_as_its_smallest_unit() {
+        for (text, first_ms, length_ms) in [
+            ("1970-01-02", DAY_MS, DAY_MS),
+            ("1970-01-01t00:01z", 60_000, 60_000),
+            ("1970-01-01T01:01+01:00", 60_000, 60_000),
+            ("1970-01-01 01:00:02 +0100", 2000, 1000),
+            ("1970-01-01 00:00:02Z", 2000, 1000),
+            (" 1970-01-01 00:00:02 UTC", 2000, 1000),
+            ("1970-01-01T00:00:02.123456Z", 2123, 1),
+        ] {
+            let last_ms = first_ms + length_ms - 1;
+            assert_eq!(text.parse(), Ok(Moment::Time { first_ms, last_ms }));
+        }
+    }
+
+    #[test]
+    fn a_time_without_its_date_or_its_zone_is_refused() {
+        for text in ["14:00", "2027-01-09T14:00", "2027-01-09T14:00:00 01:00"] {
+            assert!(text.parse::<Moment>().unwrap_err().contains("its zone"));
         }
     }
 }

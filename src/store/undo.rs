@@ -11,7 +11,7 @@ use bitacora_state::command::{Command, Denied, Expiry, Typing};
 use bitacora_state::{
     Action, Coverage, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView,
 };
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, ShellCommand, Value};
 use tokio::time::Instant;
 
 use super::Store;
@@ -23,10 +23,6 @@ const KEYS_MAX: usize = 2048;
 const KEY_OVERHEAD_BYTES: usize = 48;
 /// A suggested `rollback` command lists at most this many keys. It selects more by their prefix.
 const NAMED_KEYS_MAX: usize = 20;
-
-fn shell_quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
 
 /// The longest prefix of these bytes that has only printable characters and no space.
 fn printable_start(bytes: &[u8]) -> &str {
@@ -228,16 +224,17 @@ impl Summary {
     /// A sentence with the command that returns its keys to the state before the record `index`.
     /// A command that selects other keys too says so, and deletes none.
     fn rollback_advice(&self, index: Index) -> String {
-        let command = format!(
-            "bitacora rollback --to {}",
-            index.previous().unwrap_or_default()
-        );
-        let is_printable = |key: &Key| printable_start(key.as_bytes()).as_bytes() == key.as_bytes();
-        if self.keys <= NAMED_KEYS_MAX && self.first_keys.iter().all(is_printable) {
-            let arguments = self.rollback_key_arguments();
-            return format!(
-                "A rollback also reverts later writes of its keys: {command} {arguments}"
-            );
+        let before = index.previous().unwrap_or_default();
+        let command = ShellCommand::new(format!("bitacora rollback --to {before}"));
+        let keys: Vec<_> = self.first_keys.iter().map(Key::as_bytes).collect();
+        let named = if self.has_created_keys {
+            command.clone().words("--prune").operands(&keys)
+        } else {
+            command.clone().operands(&keys)
+        };
+        let are_text = keys.iter().all(|key| str::from_utf8(key).is_ok());
+        if self.keys <= NAMED_KEYS_MAX && are_text && named.line().is_some() {
+            return format!("A rollback also reverts later writes of its keys: {named}");
         }
         match printable_start(self.common_prefix.as_deref().unwrap_or_default()) {
             "" => format!(
@@ -245,27 +242,10 @@ impl Summary {
                  with --include: {command} --all --dry-run"
             ),
             prefix => format!(
-                "This command puts back all keys with their prefix, also those of other and later writes: \
-                 {command} --prefix={}",
-                shell_quote(prefix)
+                "This command puts back all keys with their prefix, also those of other and later writes: {}",
+                command.option("--prefix", prefix)
             ),
         }
-    }
-
-    /// The arguments of a `rollback` command that names each key.
-    fn rollback_key_arguments(&self) -> String {
-        let mut arguments = Vec::new();
-        if self.has_created_keys {
-            arguments.push("--prune".to_owned());
-        }
-        let looks_like_option = |key: &Key| key.as_bytes().starts_with(b"-");
-        if self.first_keys.iter().any(looks_like_option) {
-            arguments.push("--".to_owned());
-        }
-        for key in &self.first_keys {
-            arguments.push(shell_quote(&key.to_string_lossy()));
-        }
-        arguments.join(" ")
     }
 }
 

@@ -10,11 +10,11 @@ use support::http::{get, post, put};
 use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
-const JSON: &str = "application/json";
+pub const JSON: &str = "application/json";
 const UNTYPED: &str = "application/octet-stream";
 
 /// The value and the content type of a key.
-fn read(node: &Node, key: &str) -> [String; 2] {
+pub fn read(node: &Node, key: &str) -> [String; 2] {
     let response = node.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
     [
         response.text(),
@@ -24,13 +24,13 @@ fn read(node: &Node, key: &str) -> [String; 2] {
 
 /// Runs a script that must end with `code`. Returns stdout and stderr together.
 #[track_caller]
-fn run(node: &Node, script: &str, code: i32) -> String {
+pub fn run(node: &Node, script: &str, code: i32) -> String {
     let (out, err) = node.shell(&format!("set -e; export TMPDIR=$PWD; {script}"), code);
     out + &err
 }
 
 #[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
+pub fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "no {part:?} in:\n{text}");
     }
@@ -61,7 +61,6 @@ fn a_json_key_stays_json_unless_a_write_names_another_type() {
             ["[2]", JSON],
         ),
         (etcd_put("Mw=="), ["3", JSON]),
-        (etcd_put("eA=="), ["x", UNTYPED]),
         (post("/write", r#"{"k":"4"}"#), ["4", UNTYPED]),
         (
             put("/v1/kv/k", "x").header("Content-Type", "text/plain"),
@@ -88,6 +87,8 @@ fn a_json_key_stays_json_unless_a_write_names_another_type() {
         assert_eq!(refused.code(), "not_json");
         assert_contains(&refused.text(), &["line 2 column 1", "--content-type"]);
     }
+    let refused = node.send(&etcd_put("RmFsc2U=")).expect_status(400);
+    assert_contains(&refused.text(), &["must be JSON"]);
     assert_eq!(read(node, "k"), ["true", JSON]);
     assert_eq!(read(node, "other")[0], "before");
 }
@@ -167,7 +168,8 @@ fn a_directory_is_one_record_and_only_its_own_valid_files_are_read() {
         echo secret > outside; ln -s ../outside in/out; ln -s .. in/sub/loop; mkfifo in/pipe
         echo secret > in/.env; ln -s .env in/env
         bitacora write '{"app/out":"kept","app/sub/loop/x":"kept","app/old":"x"}'"#;
-    let first = run(node, &format!("{files}; {import}"), 0);
+    let first = run(node, &format!("{files}; {import}"), 6);
+    let import = format!("{import} --exclude 'app/{{out,env,pipe,sub/loop}}'");
     assert_contains(&first, &["+a: 1", "3 written, 1 deleted", "to undo:"]);
     assert_contains(
         &first,

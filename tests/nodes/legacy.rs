@@ -29,7 +29,10 @@ fn legacy_error_responses_are_preserved() {
         let node = &cluster.nodes[position];
         for body in ["clave=valor", "[1", r#"1,"a":2"#, ""] {
             let refused = node.send(&post("/replicar", body)).expect_status(400);
-            assert_eq!(refused.field("error"), "El cuerpo no es JSON válido.");
+            assert_eq!(
+                refused.field("error"),
+                "El cuerpo no es JSON válido: usa UTF-8, sin comentarios ni comas finales."
+            );
         }
         let foreign = post("/replicar", r#"{"k":"v"}"#).header("Origin", "http://evil.example");
         node.send(&foreign).expect_status(403);
@@ -42,7 +45,10 @@ fn legacy_error_responses_are_preserved() {
     let bad = leader
         .send(&post("/escribir", "clave=valor"))
         .expect_status(400);
-    assert_eq!(bad.field("error"), "El cuerpo no es JSON válido.");
+    assert_eq!(
+        bad.field("error"),
+        "El cuerpo no es JSON válido: usa UTF-8, sin comentarios ni comas finales."
+    );
     let foreign = post("/escribir", r#"{"k":"v"}"#).header("Origin", "http://evil.example");
     leader.send(&foreign).expect_status(403);
     let keys = leader

@@ -30,6 +30,7 @@ mod fixtures;
 mod followers;
 mod freshness;
 mod grpc;
+mod input;
 mod keys;
 mod leases;
 mod legacy;

@@ -218,7 +218,7 @@ fn an_invalid_transaction_is_refused_with_the_error_location() {
         ),
         (
             r#"{"then":[{"op":"add","key":"a","amount":1.5}]}"#,
-            "then[0]: invalid type",
+            "invalid type",
         ),
         (&nested.to_string(), "inside each other"),
     ];

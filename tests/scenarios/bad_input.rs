@@ -147,7 +147,7 @@ fn a_body_that_is_not_a_json_object_is_refused() {
         (b"{\"a\":Infinity}".to_vec(), 400, "bad_json"),
         (b"{\"a\":\"\xff\"}".to_vec(), 400, "bad_json"),
         (b"{\"a\":\"\\ud800\"}".to_vec(), 400, "bad_json"),
-        (b"\xef\xbb\xbf{\"a\":1}".to_vec(), 400, "bad_json"),
+        (b"{\"a\":\xef\xbb\xbf1}".to_vec(), 400, "bad_json"),
         (deep("[", "]").into_bytes(), 400, "bad_json"),
         (deep("{\"a\":", "}").into_bytes(), 400, "bad_json"),
         (b"[1]".to_vec(), 400, "not_an_object"),

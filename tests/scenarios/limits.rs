@@ -207,3 +207,14 @@ fn a_full_state_accepts_deletes_and_then_writes_again() {
     .expect_status(200);
     node.send(&put("/v1/kv/16", "x")).expect_status(200);
 }
+
+#[test]
+fn a_head_above_64_kib_is_refused() {
+    let cluster = Cluster::start(1, &[]);
+    let with_header = |bytes| get("/v1/kv").header("X-Filler", "x".repeat(bytes));
+    cluster.nodes[0]
+        .send(&with_header(60_000))
+        .expect_status(200);
+    let refused = cluster.nodes[0].try_send(&with_header(70_000));
+    assert!(refused.is_err() || refused.is_ok_and(|response| response.status == 431));
+}

@@ -282,7 +282,7 @@ fn a_write_can_be_undone_when_all_later_changes_were_undone() {
     let [good, wrong, worse] = ["good", "wrong", "worse"].map(set);
     let (_, error) = node.shell(&format!("bitacora undo {wrong}"), 5);
     assert!(
-        error.contains(&format!("--url {} --to {good} 'config'", node.url())),
+        error.contains(&format!("--url {} --to {good} config", node.url())),
         "{error}"
     );
     write(node, &undo(worse));

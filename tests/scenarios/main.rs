@@ -37,6 +37,7 @@ mod etcd_watches;
 mod failover;
 mod false_backups;
 mod faults;
+mod files;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;
 mod followers;

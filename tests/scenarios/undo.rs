@@ -306,7 +306,7 @@ fn a_rollback_obeys_its_globs_and_needs_its_history() {
     assert_eq!(node.shell("bitacora list --keys-only", 0).0, keys);
     node.shell(&format!("bitacora rollback typo --to {index} --yes"), 3);
     node.shell(
-        &format!("{rollback} --exclude typo 2>&1 | grep 'typo matches no key'"),
+        &format!("{rollback} --exclude typo 2>&1 | grep 'typo. matches no key'"),
         0,
     );
 

@@ -1,6 +1,6 @@
 //! The workload of large values. Each write compares the old value and returns another key, so
 //! applying it reads from tables on every node. Reads at old indexes must return what was written.
-//! The values are JSON. Only the first write of a key says so, and the key must stay JSON.
+//! The values are JSON or YAML. Only the first write of a key says so, and the key must keep that type.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,14 @@ use crate::host::derive_seed;
 /// No other client changes these keys.
 pub const PREFIX: &str = "doc-";
 const JSON: &str = "application/json";
+
+fn content_type_of(key: &str) -> &'static str {
+    if key.ends_with('2') {
+        "application/yaml"
+    } else {
+        JSON
+    }
+}
 
 /// Some keys change rarely, so that old tables keep some of their values.
 fn any_key(random: &mut StdRng) -> String {
@@ -39,7 +47,7 @@ pub async fn run(clients: ClientContext) {
         let value: String = (0..length)
             .map(|_| random.random_range('1'..='9'))
             .collect();
-        let content_type = (!current.contains_key(&key)).then_some(JSON);
+        let content_type = (!current.contains_key(&key)).then_some(content_type_of(&key));
         let unchanged = Vec::from_iter(
             current
                 .get(&key)
@@ -62,12 +70,12 @@ pub async fn run(clients: ClientContext) {
         if body["succeeded"] != true
             || expected.is_some_and(|text| {
                 let found = body["results"].to_string();
-                !found.contains(text) || !found.contains(JSON)
+                !found.contains(text) || !found.contains(content_type_of(&other))
             })
         {
             return report(format!("documents: the write of {key} got {status} {body}"));
         }
-        if random.random_range(0..8) == 0 {
+        if random.random_range(0..8) == 0 && content_type_of(&key) == JSON {
             let request = Request::put(format!("/v1/kv/{key}?timeout=200ms"));
             let node = random.random_range(0..clients.plan.nodes());
             let response = clients

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::credentials::{Credentials, classify_tls_error, describe_tls_error, env_var};
 use crate::error::{Error, RequestKind, TransportError, is_denied};
 use crate::hedge;
-use crate::node_url::{HTTPS, normalize_url, normalize_urls};
+use crate::node_url::{HTTPS, normalize_url, normalize_urls, split_url};
 use crate::request::Request;
 use bitacora_api_types::{
     Cluster, ClusterMember, ClusterView, ErrorCode, Heartbeat, Outcome, Problem, settles_write,
@@ -838,7 +838,7 @@ pub fn default_urls(credentials: &Credentials) -> Result<Vec<String>, Error> {
 
 /// The node that the variable `BITACORA_LISTEN` names, as it does in the container of a node.
 pub fn own_node() -> Option<String> {
-    let mut address: SocketAddr = env_var("BITACORA_LISTEN")?.parse().ok()?;
+    let mut address: SocketAddr = env_var("BITACORA_LISTEN")?.trim().parse().ok()?;
     if address.ip().is_unspecified() {
         address.set_ip(match address {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -850,16 +850,22 @@ pub fn own_node() -> Option<String> {
 
 /// What follows the scheme of a URL, like `host1:5000`.
 pub fn authority(url: &str) -> &str {
-    url.split_once("://")
-        .map_or(url, |(_, authority)| authority)
+    split_url(url).1
 }
 
 /// The headers that all requests have.
 fn auth_headers(credentials: &Credentials) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     if let Some(token) = &credentials.token {
-        let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-        let invalid = |_| Error::NotSent("the token contains an invalid character".to_owned());
+        let token = token.trim_start_matches('\u{feff}').trim();
+        if token.starts_with(['"', '\'']) {
+            return Err(Error::NotSent(
+                "the token has quotes; remove them".to_owned(),
+            ));
+        }
+        let value = HeaderValue::from_str(&format!("Bearer {token}"));
+        let reason = "the token contains an invalid character, a comment or a second line";
+        let invalid = |_| Error::NotSent(reason.to_owned());
         let mut value = value.map_err(invalid)?;
         value.set_sensitive(true);
         headers.insert(AUTHORIZATION, value);

@@ -2,8 +2,8 @@
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::fs;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
@@ -13,6 +13,8 @@ use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::ca_verifier::CaVerifier;
 use crate::error::{Error, TlsFailure};
+
+const FILE_MAX_BYTES: u64 = 4 << 20;
 
 /// The token that a client sends, and the CA with which it verifies the nodes.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -98,8 +100,24 @@ fn read_file_from_env(name: &str) -> Result<Option<String>, Error> {
     let Some(path) = env_var(name) else {
         return Ok(None);
     };
-    let failed = |error| Error::NotSent(format!("cannot read {path} (from {name}): {error}"));
-    fs::read_to_string(&path).map(Some).map_err(failed)
+    let failed = |error| Error::NotSent(format!("cannot read {path:?} (from {name}): {error}"));
+    read_text(&path).map(Some).map_err(failed)
+}
+
+fn read_text(path: &str) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let mut file = File::open(path)?.take(FILE_MAX_BYTES + 1);
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        return Err(io::Error::other("it is too large: the limit is 4 MiB"));
+    }
+    match encoding_rs::UTF_8.decode(&bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, encoding, true) => Err(io::Error::other(format!(
+            "it is not valid {}; save it as UTF-8",
+            encoding.name()
+        ))),
+    }
 }
 
 fn root_store(ca: &str) -> Result<RootCertStore, Error> {
@@ -109,6 +127,8 @@ fn root_store(ca: &str) -> Result<RootCertStore, Error> {
         Error::NotSent(reason.to_owned())
     };
     let mut root_store = RootCertStore::empty();
+    // A caller may have read the file itself, or have joined several.
+    let ca = ca.replace('\u{feff}', "");
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         root_store
             .add(certificate.map_err(|_| invalid_ca())?)

@@ -20,7 +20,11 @@ pub struct NewFault {
     #[schemars(pattern(patterns::DURATION))]
     pub delay: Option<String>,
     /// Default: 30.
-    #[schemars(range(min = 1, max = 100))]
+    #[serde(
+        default,
+        deserialize_with = "serde_with::rust::unwrap_or_skip::deserialize"
+    )]
+    #[schemars(with = "u8", range(min = 1, max = 100))]
     pub percent: Option<u8>,
     /// Default: all other members.
     #[schemars(pattern(patterns::NAME))]

@@ -43,21 +43,22 @@ pub struct Item {
 
 /// Some keys of a range, in order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Page {
     pub items: Vec<Item>,
+    #[serde(default)]
     pub count: usize,
     pub next_cursor: Option<String>,
     pub index: Option<u64>,
+    #[serde(default)]
     pub cluster_id: String,
     /// As in the header `Bitacora-History-Id`: unlike the id of the cluster, a restore keeps it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_id: Option<String>,
     /// The TTL of each lease of these keys.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lease_ttls_ms: BTreeMap<String, u64>,
     /// Those of these leases that `ttl=` has created for one key. The others belong to clients.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub implicit_leases: BTreeSet<String>,
     /// Only with `folders=true`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,11 +77,11 @@ pub struct Folder {
 
 /// The recent changes of a key, the newest first.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct History {
     pub changes: Vec<KeyChange>,
     pub next_before: Option<u64>,
     /// No change is missing from this index on.
+    #[serde(default)]
     pub complete_from: u64,
 }
 

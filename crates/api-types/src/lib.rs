@@ -3,7 +3,8 @@
 //!
 //! Responses are parsed leniently, so that a program works with a cluster of another version: a
 //! missing field has its default, an unknown one is ignored, and an unknown role, kind or code
-//! becomes `Unknown`. An unknown field in a request is an error.
+//! becomes `Unknown`. Only the field that shows a document to be a page, a history or a receipt is
+//! required, so that no other response passes for an empty one. An unknown field in a request is an error.
 
 mod activity;
 mod cluster;
@@ -48,6 +49,14 @@ mod tests {
         assert_eq!((receipt.index, receipt.acks[0].ms), (42, None));
         assert_eq!(receipt.acks[0].role, NodeRole::Unknown);
         assert_eq!(json!(receipt.effect), json!({"results": results}));
+    }
+
+    #[test]
+    fn another_document_is_no_page_no_history_and_no_receipt() {
+        let root = json!({"name": "bitacora"});
+        assert!(from_value::<Page>(root.clone()).is_err());
+        assert!(from_value::<History>(root.clone()).is_err());
+        assert!(from_value::<Receipt>(root).is_err());
     }
 
     #[test]

@@ -10,12 +10,15 @@ use crate::string_enum::string_enum;
 /// The receipt of a write.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Receipt {
     pub index: u64,
+    #[serde(default)]
     pub term: u64,
+    #[serde(default)]
     pub acks: Vec<Ack>,
+    #[serde(default)]
     pub quorum: usize,
+    #[serde(default)]
     pub voters: usize,
     /// The new number, if the only operation was `add`.
     pub value: Option<i64>,

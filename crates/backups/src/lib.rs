@@ -32,7 +32,7 @@ mod schedule;
 use std::io;
 
 use bitacora_state::snapshot::SnapshotError;
-use bitacora_types::{ClusterId, Index};
+use bitacora_types::{ClusterId, Index, ShellCommand};
 
 pub use self::catalog::{Branch, Catalog, GenerationSummary, Standing};
 pub use self::folder::{Access, Folder, Listing, Object, PROBE_PREFIX, Uploaded};
@@ -71,7 +71,8 @@ pub enum Error {
     /// The location is not the folder that this cluster has used.
     #[error(
         "{name} is not the backup folder of this cluster, so nothing is saved. If it is a share, mount \
-         it. To begin a new folder there, run `bitacora backup init {name} --cluster {cluster}`"
+         it. To begin a new folder there, run `{} --cluster {cluster}`",
+        ShellCommand::new("bitacora backup init").path(.name)
     )]
     OtherFolder { name: String, cluster: ClusterId },
     /// The listing has succeeded, and is empty.

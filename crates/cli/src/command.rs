@@ -6,8 +6,8 @@ use crate::error::CliError;
 use crate::exit::{Exit, run_until_signal};
 use crate::options::{ClientArgs, OutputArgs};
 use crate::{
-    bench, cluster, doctor, edit, erase, export, fault, import, kv, lease, lock, log, login,
-    rollback, secret, status, token, watch,
+    bench, cluster, del, discard, doctor, edit, erase, export, fault, import, kv, lease, lock, log,
+    login, rollback, secret, status, token, watch,
 };
 
 // Not a doc comment: clap would take it for the description of the whole program.
@@ -32,13 +32,13 @@ pub enum ClientCommand {
     Get(kv::GetArgs),
     /// Delete a key, or all keys with a prefix
     ///
-    /// It is not an error if the key does not exist.
+    /// It is not an error if the key does not exist. On a terminal, --prefix and --all ask first.
     ///
     /// Example: bitacora del colour
     ///
     /// Example: bitacora del --prefix app/
     #[command(visible_aliases = ["rm", "delete"])]
-    Del(kv::DelArgs),
+    Del(del::DelArgs),
     /// Change the value of a key in your editor
     ///
     /// Opens $VISUAL or $EDITOR, checks JSON, YAML and TOML by the type of the key, shows the diff,
@@ -76,8 +76,8 @@ pub enum ClientCommand {
     /// Write the files of a directory, or the keys of an export
     ///
     /// Reads and checks all of them first, and then writes the keys that differ. A directory shows
-    /// its diff, and becomes one record. Skips hidden files, and keys that have or had a client's
-    /// lease.
+    /// its diff, and becomes one record. Skips hidden files. If it skips another file, or a key
+    /// that has or had a client's lease, the exit code is 6.
     ///
     /// Example: bitacora import config --prefix app/ --prune
     ///
@@ -125,12 +125,12 @@ pub enum ClientCommand {
     /// Discard the older history for ever
     ///
     /// Afterwards no client can read or undo these records, or read the keys as they were before
-    /// them. Current keys do not change. Needs the right admin.
+    /// them. Current keys do not change. Asks on a terminal, and needs the right admin.
     ///
     /// This removes the older history of all keys. To remove a secret, use erase instead.
     ///
     /// Example: bitacora discard --until 42
-    Discard(log::DiscardArgs),
+    Discard(discard::DiscardArgs),
     /// Watch keys for changes
     ///
     /// Fails over to another node if needed, without missing or repeating a change.
@@ -215,18 +215,18 @@ impl ClientCommand {
         match self {
             Self::Put(args) => kv::put(args).await,
             Self::Get(args) => kv::get(args).await,
-            Self::Del(args) => kv::del(args).await,
+            Self::Del(args) => del::del(args).await,
             Self::Edit(args) => edit::edit(args).await,
             Self::Write(args) => kv::send_json_write("/write", args).await,
             Self::Txn(args) => kv::send_json_write("/v1/txn", args).await,
             Self::List(args) => kv::list(args).await,
-            Self::Export(args) => run_until_signal(export::export(args)).await,
+            Self::Export(args) => export::export(args).await,
             Self::Import(args) => import::import(args).await,
             Self::Log(args) => run_until_signal(log::print_log(args)).await,
             Self::Undo(args) => log::undo(args).await,
             Self::Rollback(args) => rollback::rollback(args).await,
             Self::Erase(args) => erase::erase(args).await,
-            Self::Discard(args) => log::discard(args).await,
+            Self::Discard(args) => discard::discard(args).await,
             Self::Watch(args) => run_until_signal(watch::watch(args)).await,
             Self::Lease(args) => lease::lease(args).await,
             Self::Lock(args) => lock::run_with_lock(args).await,

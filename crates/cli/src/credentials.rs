@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bitacora_client::tools::{LOCAL_NODES, authority, default_urls, own_node};
 use bitacora_client::{Credentials, Error};
-use bitacora_os::disk::{SystemDisk, read_file, replace_file};
+use bitacora_os::disk::{SystemDisk, read_pem_file, read_text_file, replace_file};
 use bitacora_security::secret::Secret;
 use serde::{Deserialize, Serialize};
 
@@ -29,11 +29,16 @@ pub(super) struct SavedLogin {
     pub(super) ca: Option<String>,
 }
 
+/// The URLs of a list, without spaces and stray commas.
+pub(super) fn named_urls(list: &[String]) -> Vec<String> {
+    let urls = list.iter().map(|url| url.trim().to_owned());
+    urls.filter(|url| !url.is_empty()).collect()
+}
+
 pub(super) fn urls_or_default(
-    mut urls: Vec<String>,
+    urls: Vec<String>,
     credentials: &Credentials,
 ) -> Result<Vec<String>, Error> {
-    urls.retain(|url| !url.is_empty());
     if urls.is_empty() {
         return default_urls(credentials);
     }
@@ -77,8 +82,8 @@ impl SavedLogin {
     /// The login in this directory, if there is one.
     fn load(config_dir: &Path) -> Result<Option<Self>, Error> {
         let file = config_dir.join(LOGIN_FILE);
-        let bytes = match read_file(&file) {
-            Ok(bytes) => bytes,
+        let text = match read_text_file(&file) {
+            Ok(text) => text,
             Err(error) if means_no_login(&error, config_dir) => return Ok(None),
             Err(error) => {
                 let file = file.display();
@@ -87,7 +92,7 @@ impl SavedLogin {
                 )));
             }
         };
-        serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+        serde_json::from_str(&text).map(Some).map_err(|error| {
             let file = file.display();
             Error::NotSent(format!(
                 "{file} is corrupt: {error}; run `bitacora login` again"
@@ -100,7 +105,7 @@ impl SavedLogin {
         if named.is_empty() {
             return Some(self.urls.clone());
         }
-        let host = |url: &str| authority(url).trim_end_matches('/').to_ascii_lowercase();
+        let host = |url: &str| authority(url).to_ascii_lowercase();
         let url_for = |named: &String| {
             let known = self.urls.iter().find(|known| host(known) == host(named))?;
             Some(if named.contains("://") {
@@ -128,11 +133,7 @@ fn means_no_login(error: &io::Error, config_dir: &Path) -> bool {
 pub(super) fn resolve_urls_and_credentials(
     named: &[String],
 ) -> Result<(Vec<String>, Credentials), Error> {
-    let named = named
-        .iter()
-        .filter(|url| !url.is_empty())
-        .cloned()
-        .collect();
+    let named = named_urls(named);
     let from_node_secret = || match path_from_env(CLUSTER_SECRET_ENV) {
         Some(file) => admin_credentials(&file).map_err(|reason| Error::NotSent(reason.to_string())),
         None => Ok(Credentials::default()),
@@ -195,7 +196,7 @@ pub(super) fn admin_credentials(file: &Path) -> Result<Credentials, CliError> {
 
 pub(super) fn read_secret(file: &Path) -> Result<Secret, CliError> {
     let with_path = |error| CliError::io(format!("cannot read {}", file.display()), error);
-    parse_secret(file, &read_file(file).map_err(with_path)?)
+    parse_secret(file, read_pem_file(file).map_err(with_path)?.as_bytes())
 }
 
 pub(super) fn parse_secret(file: &Path, text: &[u8]) -> Result<Secret, CliError> {

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 
-use bitacora_client::{Client, Method, Request};
-use bitacora_types::BODY_MAX_BYTES;
+use bitacora_client::{Client, Error, Method, Request};
+use bitacora_types::{ShellCommand, read_bytes};
 use bytes::Bytes;
 
 use super::error::CliError;
-use super::output::{self, shell_quote};
+use super::output;
 
 /// The source of a request body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,37 +26,40 @@ impl BodySource {
     /// Reads the body.
     ///
     /// # Errors
-    /// Fails if the file or stdin cannot be read, or has more bytes than a node accepts.
-    pub fn read(self) -> Result<Bytes, CliError> {
+    /// Fails if the file or stdin cannot be read, or has more than `max_bytes`.
+    pub fn read(self, max_bytes: u64) -> Result<Bytes, CliError> {
         match self {
             Self::Inline(bytes) => Ok(bytes),
-            Self::File(path) => read_body(File::open(&path), &path.display().to_string()),
+            Self::File(path) => {
+                read_body(File::open(&path), &path.display().to_string(), max_bytes)
+            }
             Self::Stdin => {
                 if std::io::stdin().is_terminal() {
                     output::print_stderr(
                         "reading from stdin; press Ctrl-D on an empty line to finish",
                     );
                 }
-                read_body(Ok(std::io::stdin()), "stdin")
+                read_body(Ok(std::io::stdin()), "stdin", max_bytes)
             }
         }
     }
 }
 
-fn read_body(source: std::io::Result<impl Read>, name: &str) -> Result<Bytes, CliError> {
-    let mut bytes = Vec::new();
-    source
-        .and_then(|source| source.take(BODY_MAX_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(|error| CliError::io(format!("cannot read {name}"), error))?;
-    if bytes.len() as u64 > BODY_MAX_BYTES {
-        let reason = format!("{name} has more than {BODY_MAX_BYTES} bytes, which no node accepts");
-        return Err(CliError::Other(reason));
-    }
+fn read_body(
+    source: std::io::Result<impl Read>,
+    name: &str,
+    max_bytes: u64,
+) -> Result<Bytes, CliError> {
+    let bytes = source.and_then(|source| read_bytes(source, max_bytes));
+    let bytes = bytes.map_err(|error| CliError::io(format!("cannot read {name}"), error))?;
     Ok(bytes.into())
 }
 
 /// The command for a request to the first node of a client.
-pub fn curl_command(request: &Request, client: &Client) -> String {
+///
+/// # Errors
+/// Fails like [`curl_command_with_body`].
+pub fn curl_command(request: &Request, client: &Client) -> Result<String, Error> {
     let body = request.body.clone().map(BodySource::Inline);
     curl_command_with_body(request, body.as_ref(), client)
 }
@@ -65,18 +68,21 @@ pub fn curl_command(request: &Request, client: &Client) -> String {
 ///
 /// Variables stand for the token and the CA. Other users can see the arguments of a process, but
 /// curl hides that of `--oauth2-bearer`.
+///
+/// # Errors
+/// Returns [`Error::NotSent`] if a shell cannot pass one of the arguments.
 pub fn curl_command_with_body(
     request: &Request,
     body: Option<&BodySource>,
     client: &Client,
-) -> String {
-    let mut words = vec!["curl".to_owned()];
+) -> Result<String, Error> {
+    let mut curl = ShellCommand::new("curl");
     let node = client.urls().first().map_or("", String::as_str);
     if client.credentials().ca.is_some() && node.starts_with("https://") {
-        words.push(r#"--cacert "$BITACORA_CA_FILE""#.to_owned());
+        curl = curl.words(r#"--cacert "$BITACORA_CA_FILE""#);
     }
     if client.credentials().token.is_some() {
-        words.push(r#"--oauth2-bearer "$BITACORA_TOKEN""#.to_owned());
+        curl = curl.words(r#"--oauth2-bearer "$BITACORA_TOKEN""#);
     }
     // Event streams are endless, so curl must not buffer them.
     let is_event_stream = request
@@ -84,31 +90,34 @@ pub fn curl_command_with_body(
         .iter()
         .any(|(_, value)| value == "text/event-stream");
     if is_event_stream {
-        words.push("-N".to_owned());
+        curl = curl.words("-N");
     }
     if request.method != Method::GET {
-        words.push(format!("-X {}", request.method.as_str()));
+        curl = curl.words("-X").words(request.method.as_str());
     }
     for (name, value) in &request.headers {
-        words.push(format!("-H {}", shell_quote(&format!("{name}: {value}"))));
+        curl = curl.words("-H").arg(format!("{name}: {value}"));
     }
-    words.extend(body.map(body_option));
-    words.push(shell_quote(&format!("{node}{}", request.target())));
-    words.join(" ")
+    if let Some(body) = body {
+        curl = add_body(curl, body);
+    }
+    let curl = curl.arg(format!("{node}{}", request.target()));
+    let line = curl.line().map(str::to_owned);
+    line.ok_or_else(|| Error::NotSent(curl.to_string()))
 }
 
-/// The option with which curl sends this body.
-fn body_option(body: &BodySource) -> String {
+fn add_body(curl: ShellCommand, body: &BodySource) -> ShellCommand {
     match body {
-        BodySource::Inline(bytes) => {
-            let text = String::from_utf8_lossy(bytes);
-            format!("--data-raw {}", shell_quote(&text))
+        BodySource::Inline(bytes) if ShellCommand::is_visible(bytes) => {
+            curl.words("--data-raw").arg(bytes)
         }
+        BodySource::Inline(bytes) => curl.words("--data-binary @-").with_stdin(bytes),
+        BodySource::File(path) if path.as_os_str() == "-" => curl.words("--data-binary @./-"),
         BodySource::File(path) => {
-            let reference = format!("@{}", path.display());
-            format!("--data-binary {}", shell_quote(&reference))
+            let reference = [b"@", path.as_os_str().as_encoded_bytes()].concat();
+            curl.words("--data-binary").arg(reference)
         }
-        BodySource::Stdin => "--data-binary @-".to_owned(),
+        BodySource::Stdin => curl.words("--data-binary @-"),
     }
 }
 
@@ -132,8 +141,8 @@ mod tests {
             .header("If-None-Match", Some("*"))
             .body("it's @blue");
         assert_eq!(
-            curl_command(&put, &node()),
-            "curl -X PUT -H 'If-None-Match: *' --data-raw 'it'\\''s @blue' \
+            curl_command(&put, &node()).unwrap(),
+            "curl -X PUT -H 'If-None-Match: *' --data-raw \"it's @blue\" \
              'http://127.0.0.1:5000/v1/kv/colour?acks=all'"
         );
     }
@@ -148,7 +157,7 @@ mod tests {
         let line = curl_command(&Request::new(Method::GET, "/v1/kv"), &node.unwrap());
         let auth_flag = r#"--oauth2-bearer "$BITACORA_TOKEN""#;
         assert_eq!(
-            line,
+            line.unwrap(),
             format!("curl {auth_flag} http://127.0.0.1:5000/v1/kv")
         );
     }
@@ -156,7 +165,7 @@ mod tests {
     #[test]
     fn a_body_from_a_file_or_stdin_is_not_read_to_print_it() {
         let request = Request::new(Method::PUT, "/v1/kv/k");
-        let line = |body| curl_command_with_body(&request, Some(&body), &node());
+        let line = |body| curl_command_with_body(&request, Some(&body), &node()).unwrap();
         assert!(line(BodySource::File("a b".into())).contains("--data-binary '@a b'"));
         assert!(line(BodySource::Stdin).contains("--data-binary @-"));
     }

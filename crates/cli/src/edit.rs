@@ -3,6 +3,7 @@
 //! The draft is a file whose path is printed first. It is deleted only after a success, so no
 //! error and no signal loses it.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
@@ -14,7 +15,9 @@ use bitacora_api_types::{Item, Page};
 use bitacora_client::{Client, Method, Request};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_tasks::Tasks;
-use bitacora_types::Key;
+use bitacora_types::{
+    Key, ShellCommand, Syntax, VALUE_FILE_MAX_BYTES, Value, decode_text, read_bytes,
+};
 use serde_json::json;
 use tokio::process::Command;
 
@@ -22,9 +25,11 @@ use super::diff::diff_key;
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::{ClientArgs, MessageArgs};
-use super::output::{self, OutputFormat, Stream, shell_quote};
+use super::output::{self, OutputFormat, Stream};
 use super::spool;
-use super::syntax::Syntax;
+use super::syntax;
+
+const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// `bitacora edit`.
 #[derive(Debug, clap::Args)]
@@ -132,10 +137,11 @@ impl EditArgs {
         if receipt.effect.succeeded != Some(true) {
             return Err(CliError::Conflict(format!(
                 "another client has changed {:?} meanwhile, so nothing was written. See its \
-                 change: bitacora log --outcome applied -n 1 --diff{} -- {}",
+                 change: {}",
                 original.key,
-                self.client.url_option(),
-                shell_quote(&original.key)
+                self.client
+                    .command("log --outcome applied -n 1 --diff")
+                    .operands(&[&original.key])
             )));
         }
         output::print_line(&match self.client.output {
@@ -147,13 +153,13 @@ impl EditArgs {
     }
 
     fn print_draft_hint(&self, original: &Original, draft: &Path) {
-        let path = shell_quote(&draft.to_string_lossy());
-        let urls = self.client.url_option();
-        let key = shell_quote(&original.key);
-        let editor = shell_quote(&format!("cp {path}"));
+        let editor = ShellCommand::new("cp").path(draft.as_os_str().as_encoded_bytes());
+        let edit = self.message.add_to_command(self.client.command("edit"));
+        let edit = edit.operands(&[&original.key]);
         output::print_stderr(&format!(
-            "your draft is kept in {path}. Once it is right, this replaces the current value with \
-             it: VISUAL={editor} bitacora edit{urls} -- {key}"
+            "your draft is kept in {}. Once it is right, this replaces the current value with it: {}",
+            draft.display(),
+            edit.with_variable("VISUAL", &editor)
         ));
     }
 }
@@ -164,7 +170,7 @@ impl Original {
         match &self.content_type {
             Some(content_type) => Syntax::from_content_type(content_type),
             None => Syntax::from_name(&self.key)
-                .filter(|syntax| syntax.check(self.text.as_bytes()).is_ok()),
+                .filter(|syntax| syntax::check(*syntax, self.text.as_bytes()).is_ok()),
         }
     }
 
@@ -183,13 +189,12 @@ impl Original {
     async fn edit_until_valid(&self, draft: &Path) -> Result<Option<String>, CliError> {
         loop {
             run_editor(draft).await?;
-            let text = self.read_draft(draft)?;
-            if text == self.text {
-                return Ok(None);
-            }
-            let Some(Err(reason)) = self.syntax().map(|syntax| syntax.check(text.as_bytes()))
-            else {
-                return Ok(Some(text));
+            let saved = fs::File::open(draft)
+                .and_then(|file| read_bytes(file, VALUE_FILE_MAX_BYTES))
+                .map_err(|error| CliError::io(format!("cannot read {}", draft.display()), error))?;
+            let reason = match self.check_draft(&saved) {
+                Ok(text) => return Ok(text),
+                Err(reason) => reason,
             };
             let reason = format!("the draft of {:?} is {reason}", self.key);
             if !io::stdin().is_terminal() || !ask(format!("{reason}. Edit it again?")).await {
@@ -198,14 +203,22 @@ impl Original {
         }
     }
 
-    fn read_draft(&self, draft: &Path) -> Result<String, CliError> {
-        let mut text = fs::read_to_string(draft)
-            .map_err(|error| CliError::io(format!("cannot read {}", draft.display()), error))?;
-        // Most editors add a newline at the end, which would change a value such as `blue`.
-        if !self.text.is_empty() && !self.text.ends_with('\n') && text.ends_with('\n') {
-            text.pop();
+    /// The new value; `None` if it is unchanged.
+    fn check_draft(&self, saved: &[u8]) -> Result<Option<String>, String> {
+        let text = decode_text(saved).map_err(|error| format!("not text: {error}"))?;
+        let mut text = keep_line_ends(self.text.trim_start_matches(BYTE_ORDER_MARK), &text);
+        let is_marked = |bytes: &[u8]| bytes.starts_with(BYTE_ORDER_MARK.as_bytes());
+        if is_marked(self.text.as_bytes()) && is_marked(saved) {
+            text.insert_str(0, BYTE_ORDER_MARK);
         }
-        Ok(text)
+        if text == self.text {
+            return Ok(None);
+        }
+        Value::new(&text).map_err(|error| format!("too large: {error}"))?;
+        if let Some(syntax) = self.syntax() {
+            syntax::check(syntax, text.as_bytes())?;
+        }
+        Ok(Some(text))
     }
 
     /// Writes the value if nobody else has meanwhile. The key keeps its lease or its TTL.
@@ -221,6 +234,32 @@ impl Original {
             }],
         })
     }
+}
+
+/// Removes from a draft the line ends that its editor has added to the `old` text.
+fn keep_line_ends(old: &str, draft: &str) -> String {
+    if draft == old {
+        return old.to_owned();
+    }
+    let converted = (!old.contains('\r')).then(|| draft.replace("\r\n", "\n").replace('\r', "\n"));
+    let mut draft = converted.as_deref().unwrap_or(draft);
+    // Most editors end the last line, which would change a value such as `blue`.
+    let is_unended = !old.is_empty() && !old.ends_with('\n');
+    if is_unended && let Some(unended) = draft.strip_suffix('\n') {
+        let without_return = unended.strip_suffix('\r').filter(|_| !old.ends_with('\r'));
+        draft = without_return.unwrap_or(unended);
+    }
+
+    // Where the old lines end in both ways, only those that had a carriage return keep it.
+    let old_lines: BTreeSet<_> = old.split_inclusive('\n').collect();
+    let is_crlf = old.contains("\r\n") && old.matches("\r\n").count() == old.matches('\n').count();
+    let parts = draft
+        .split_inclusive('\n')
+        .flat_map(|line| match line.strip_suffix("\r\n") {
+            Some(bare) if !is_crlf && !old_lines.contains(line) => [bare, "\n"],
+            _ => [line, ""],
+        });
+    parts.collect()
 }
 
 /// Runs `$VISUAL`, `$EDITOR` or `vi` in a shell, as git does: the variable may have arguments.
@@ -255,7 +294,7 @@ async fn run_editor(draft: &Path) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::Other(format!(
-        "the editor {} has failed ({status}), so nothing was written. EDITOR chooses another one",
+        "the editor {} has failed ({status}), so nothing was written. VISUAL or EDITOR chooses another one",
         editor.display()
     )))
 }
@@ -267,5 +306,34 @@ async fn ask(question: String) -> bool {
     tokio::select! {
         answer = answer => matches!(answer, Ok(Ok(true))),
         Ok(_) = wait_for_stop_signal() => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_gains_no_carriage_return_and_no_mark() {
+        for (old, saved, expected) in [
+            ("blue", "\u{feff}green\r\n", Some("green")),
+            ("", "a\r\nb\r\n", Some("a\nb\n")),
+            ("a\r\nb", "a\r\nb\r\n", None),
+            ("a\r\nb\n", "a\r\nb\r\n", None),
+            ("a\r", "a\r\n", None),
+            ("\u{feff}a", "\u{feff}a\n", None),
+            ("\u{feff}a", "b", Some("b")),
+            ("a\r\n", "a\r\nb\r\n", Some("a\r\nb\r\n")),
+            ("a\r\n", "a\n", Some("a\n")),
+        ] {
+            let original = Original {
+                key: "k".to_owned(),
+                item: None,
+                text: old.to_owned(),
+                content_type: None,
+            };
+            let text = original.check_draft(saved.as_bytes()).unwrap();
+            assert_eq!(text.as_deref(), expected, "{old:?} {saved:?}");
+        }
     }
 }

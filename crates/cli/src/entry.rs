@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use bitacora_client::Error;
 use bitacora_os::signal;
+use clap::error::ErrorKind;
 use clap::{ArgMatches, FromArgMatches};
 use futures_util::future::LocalBoxFuture;
 
@@ -27,15 +28,7 @@ pub fn run<A: FromArgMatches>(
             print_error(&program, &failure, format);
             failure.exit_code()
         }),
-        Err(error) => {
-            // clap knows which stream to use: stdout for help, stderr for errors.
-            output::record_stdout_result(error.print());
-            if error.use_stderr() {
-                Exit::Usage
-            } else {
-                Exit::Ok
-            }
-        }
+        Err(error) => print_usage(&error),
     };
 
     let Some(error) = output::stdout_error() else {
@@ -53,10 +46,35 @@ pub fn run<A: FromArgMatches>(
     }
 }
 
+/// Prints the help, the version, or why the arguments are wrong.
+fn print_usage(error: &clap::Error) -> Exit {
+    if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        output::record_stdout_result(error.print());
+    } else {
+        // It quotes arguments, which may have control characters.
+        output::print_stderr_verbatim(error.to_string().trim_end());
+    }
+    if error.use_stderr() {
+        Exit::Usage
+    } else {
+        Exit::Ok
+    }
+}
+
+/// Accepts the choices of all options in any letter case.
+fn ignore_case(command: clap::Command) -> clap::Command {
+    command
+        .mut_args(|argument| {
+            let takes_values = argument.get_action().takes_values();
+            argument.ignore_case(takes_values)
+        })
+        .mut_subcommands(ignore_case)
+}
+
 fn parse_arguments<A: FromArgMatches>(
     command: clap::Command,
 ) -> Result<(OutputFormat, A), clap::Error> {
-    let matches = command.try_get_matches()?;
+    let matches = ignore_case(command).try_get_matches()?;
     Ok((output_format(&matches), A::from_arg_matches(&matches)?))
 }
 

@@ -10,7 +10,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::kv::WriteArgs;
 use super::log::{history_path, last_change};
-use super::output::{self, shell_quote};
+use super::output;
 
 /// `bitacora erase`.
 #[derive(Debug, clap::Args)]
@@ -63,10 +63,8 @@ async fn print_limits(key: &Key, write: &WriteArgs) -> Result<Exit, CliError> {
     let page: bitacora_api_types::Page = write.client.client()?.send(&request).await?.json()?;
     if !page.items.is_empty() {
         output::print_stderr(&format!(
-            "the current value stays. To erase it too, overwrite it or delete it first: \
-             bitacora del{} -- {}",
-            write.client.url_option(),
-            shell_quote(&name)
+            "the current value stays. To erase it too, overwrite it or delete it first: {}",
+            write.client.command("del").operands(&[key.as_bytes()])
         ));
     } else if last_change(key, &write.client).await?.is_none() {
         output::print_stderr(&format!(

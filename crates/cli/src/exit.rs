@@ -20,7 +20,7 @@ pub enum Exit {
     Partial,
     /// 5: a condition of the write did not hold.
     ConditionFailed,
-    /// 6: some keys were skipped, and still differ. The others are done.
+    /// 6: some keys or files were skipped, and may differ. The others are done.
     Skipped,
     /// 7: `import --dry-run --exit-code` has found keys that differ.
     Drift,
@@ -122,7 +122,7 @@ Exit codes:
   3   the key does not exist
   4   the write happened, but on fewer nodes than --acks requested
   5   a condition did not hold
-  6   rollback, import or export has skipped keys that differ
+  6   rollback, import or export has skipped keys that differ, or files
   7   import --dry-run --exit-code: keys differ
   64  invalid command line
   69  lock: held by another client, or lost before the command finished

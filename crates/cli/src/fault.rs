@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bitacora_api_types::{Fault, FaultList};
 use bitacora_client::{Client, Error, Method, Request, RequestKind};
+use bitacora_types::ShellCommand;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 
@@ -113,7 +114,7 @@ async fn run_on_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Ex
     let node_client = client.with_urls([url], args.client.timeout)?;
     let request = request(args);
     if args.client.curl {
-        output::print_line(&curl_command(&request, &node_client));
+        output::print_line(&curl_command(&request, &node_client)?);
         return Ok(Exit::Ok);
     }
     let render = |faults: &FaultList| output::with_invocation_path(&format_faults(faults));
@@ -221,7 +222,10 @@ fn format_faults(faults: &FaultList) -> String {
         let then = match injected.kind.as_str() {
             "crash" => "a supervisor, if there is one, starts it again",
             "pause" => "it continues by itself and cannot be woken up earlier",
-            _ => &format!("`bitacora fault heal {node}` ends it now"),
+            _ => {
+                let heal = ShellCommand::new("bitacora fault heal").operands(&[node]);
+                &format!("`{heal}` ends it now")
+            }
         };
         return format!("{node}: {}; {then}", describe_fault(injected));
     }

@@ -1,16 +1,14 @@
-//! The commands for keys: `put`, `get`, `del`, `write`, `txn` and `list`.
+//! The commands for keys: `put`, `get`, `write`, `txn` and `list`.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api_types::{
-    AckState, Effect, Item, OperationResult, PAGE_MAX, Page, Receipt, Token, TokenPrefix,
-};
+use bitacora_api_types::{AckState, Effect, Item, PAGE_MAX, Page, Receipt, Token, TokenPrefix};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
-use bitacora_types::{Key, LeaseId};
+use bitacora_types::{BODY_MAX_BYTES, Key, LeaseId, VALUE_FILE_MAX_BYTES, parse_index};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::json;
 
@@ -18,12 +16,12 @@ use super::curl::{BodySource, curl_command_with_body};
 use super::error::{CliError, is_denied};
 use super::exit::Exit;
 use super::options::{ClientArgs, MessageArgs, PrefixArgs, parse_acks};
-use super::output::{self, OutputFormat, count, escape_and_truncate, or_dash};
+use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 use super::token::whoami_request;
 
 /// The help of `--at`.
 pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this long ago (10m), \
-                                  on a date in UTC, or at a time (2026-12-31T23:59:00Z)";
+                                  or at the beginning of a date in UTC or of a time (2026-12-31T23:59Z)";
 /// The value of options like `--at`.
 pub(super) const MOMENT: &str = "INDEX|AGE|TIME";
 /// A list or a watch shows this many characters of each value.
@@ -61,15 +59,15 @@ pub struct PutArgs {
     key: Key,
     #[command(flatten)]
     body: BodyArgs,
-    /// Media type of the value, e.g. application/json [default: a JSON key keeps its type; others
-    /// have none]
+    /// Media type of the value, e.g. application/json [default: a JSON, YAML or TOML key keeps its
+    /// type; others have none]
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// Store exactly these bytes and this type, or none. JSON is neither kept nor checked
+    /// Store exactly these bytes and this type, or none. Nothing is kept, checked or converted
     #[arg(long)]
     exact: bool,
     /// Set the key only if its modify index matches (see `bitacora list`)
-    #[arg(long, value_name = "INDEX", conflicts_with = "if_absent")]
+    #[arg(long, value_name = "INDEX", value_parser = parse_index, conflicts_with = "if_absent")]
     if_match: Option<u64>,
     /// Set the key only if it does not exist
     #[arg(long)]
@@ -80,26 +78,6 @@ pub struct PutArgs {
     /// Attach the key to this lease (see `bitacora lease grant`)
     #[arg(long, value_name = "LEASE")]
     lease: Option<LeaseId>,
-    #[command(flatten)]
-    write: WriteArgs,
-}
-
-/// `bitacora del`.
-#[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("keys").required(true))]
-pub struct DelArgs {
-    /// The key
-    #[arg(group = "keys")]
-    key: Option<Key>,
-    /// Delete all keys with this prefix, atomically
-    #[arg(long, group = "keys", value_parser = parse_prefix)]
-    prefix: Option<String>,
-    /// Delete all keys
-    #[arg(long, group = "keys")]
-    all: bool,
-    /// Delete the key only if its modify index matches (see `bitacora list`)
-    #[arg(long, value_name = "INDEX", conflicts_with_all = ["prefix", "all"])]
-    if_match: Option<u64>,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -180,7 +158,7 @@ pub struct ReadArgs {
     max_staleness: Option<String>,
     /// Wait until the node has applied this index. Pass the index of a write to read that write on
     /// any node
-    #[arg(long, value_name = "INDEX")]
+    #[arg(long, value_name = "INDEX", value_parser = parse_index)]
     min_index: Option<u64>,
     #[arg(long, value_name = MOMENT, help = AT_HELP)]
     at: Option<String>,
@@ -237,69 +215,6 @@ pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Deletes a key, or the keys with a prefix.
-///
-/// # Errors
-/// Fails if the key cannot be in a URL, or if the write fails.
-pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
-    let Some(key) = &args.key else {
-        return delete_prefix(&args).await;
-    };
-    let request = Request::new(Method::DELETE, checked_key_path(key)?)
-        .header("If-Match", args.if_match.map(etag));
-    let receipt = args.write.send(request, None, describe_receipt).await;
-    let receipt = receipt.map_err(|error| error.about_key(key))?;
-    let was_missing = receipt.is_some_and(|receipt| receipt.effect.deleted == Some(false));
-    if was_missing && key.as_bytes().ends_with(b"/") {
-        output::print_stderr("to delete the keys below it, use --prefix");
-    }
-    Ok(Exit::Ok)
-}
-
-/// Deletes the keys of `--prefix` or `--all`, and prints the command that brings them back.
-async fn delete_prefix(args: &DelArgs) -> Result<Exit, CliError> {
-    let prefix = args.prefix.as_deref().unwrap_or_default();
-    let transaction = json!({"then": [{"op": "delete", "prefix": prefix}]});
-    let body = BodySource::Inline(transaction.to_string().into());
-    let describe =
-        |receipt: &Receipt| Some(format!("{} deleted", count(deleted_count(receipt)?, "key")));
-    let receipt = args
-        .write
-        .send(json_request("/v1/txn"), Some(body), describe)
-        .await?;
-
-    let Some(receipt) = receipt else {
-        return Ok(Exit::Ok);
-    };
-    match deleted_count(&receipt) {
-        Some(0) => {}
-        Some(keys) if keys > ATOMIC_KEYS_MAX as u64 => print_rollback_hint(args, &receipt),
-        Some(_) | None => args.write.client.print_undo_hint(receipt.index),
-    }
-    Ok(Exit::Ok)
-}
-
-/// Prints the command that brings back the keys of a delete that is too large for an undo.
-fn print_rollback_hint(args: &DelArgs, delete: &Receipt) {
-    let before = delete.index.saturating_sub(1);
-    let urls = args.write.client.url_option();
-    let keys = match &args.prefix {
-        Some(prefix) => format!("--prefix={}", output::shell_quote(prefix)),
-        None => "--all".to_owned(),
-    };
-    output::print_stderr(&format!(
-        "to undo: bitacora rollback --to {before}{urls} {keys}"
-    ));
-}
-
-/// The number of keys that a transaction with one delete has removed.
-fn deleted_count(receipt: &Receipt) -> Option<u64> {
-    match receipt.effect.results.as_deref()? {
-        [OperationResult::Delete { deleted }] => *deleted,
-        _ => None,
-    }
-}
-
 /// Sends a JSON object that changes several keys in one entry of the log.
 ///
 /// # Errors
@@ -326,7 +241,7 @@ pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, Cl
     })
 }
 
-fn json_request(path: &str) -> Request {
+pub(super) fn json_request(path: &str) -> Request {
     Request::new(Method::POST, path).header("Content-Type", Some("application/json"))
 }
 
@@ -345,12 +260,16 @@ impl WriteArgs {
             .query("acks", self.acks.as_ref())
             .timeout(client.timeout);
         if client.curl {
-            let command = curl_command_with_body(&request, body.as_ref(), &client.client()?);
+            let command = curl_command_with_body(&request, body.as_ref(), &client.client()?)?;
             output::print_line(&command);
             return Ok(None);
         }
         if let Some(body) = body {
-            request = request.body(body.read()?);
+            let max_bytes = match request.method {
+                Method::PUT => VALUE_FILE_MAX_BYTES,
+                _ => BODY_MAX_BYTES,
+            };
+            request = request.body(body.read(max_bytes)?);
         }
 
         let detail = if self.receipt {
@@ -595,7 +514,7 @@ fn decoded_length(base64: &str) -> usize {
 }
 
 /// The effect of a write, if its receipt has one.
-fn describe_receipt(receipt: &Receipt) -> Option<String> {
+pub(super) fn describe_receipt(receipt: &Receipt) -> Option<String> {
     let effect = match receipt.effect {
         Effect {
             created: Some(true),
@@ -671,7 +590,7 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, detail: ReceiptDeta
     )
 }
 
-fn etag(index: u64) -> String {
+pub(super) fn etag(index: u64) -> String {
     format!("\"{index}\"")
 }
 

@@ -4,9 +4,12 @@
 pub mod bench;
 pub mod cluster;
 mod command;
+mod confirm;
 mod credentials;
 pub mod curl;
+pub mod del;
 mod diff;
+pub mod discard;
 pub mod doctor;
 pub mod edit;
 pub mod entry;

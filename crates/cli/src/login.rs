@@ -5,15 +5,19 @@
 
 use std::env::var_os;
 use std::fs;
-use std::io::{self, IsTerminal};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bitacora_client::{Client, Credentials, Error, Response};
+use bitacora_os::disk::read_pem_file;
 use bitacora_security::token::TokenText;
+use bitacora_types::{TEXT_FILE_MAX_BYTES, decode_stream, is_quoted, parse_path};
 use tokio::time::Instant;
 
-use super::credentials::{LOGIN_FILE, SavedLogin, admin_credentials, config_dir, urls_or_default};
+use super::credentials::{
+    LOGIN_FILE, SavedLogin, admin_credentials, config_dir, named_urls, urls_or_default,
+};
 use super::error::CliError;
 use super::exit::Exit;
 use super::options::OutputArgs;
@@ -33,11 +37,11 @@ pub struct LoginArgs {
     #[arg(env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
     /// Derive the admin token and CA from this cluster secret instead of reading a token from stdin
-    #[arg(long, value_name = "FILE", conflicts_with = "ca")]
+    #[arg(long, value_name = "FILE", value_parser = parse_path, conflicts_with = "ca")]
     secret: Option<PathBuf>,
     /// CA certificate file from `bitacora secret ca`. Not needed if the system already trusts the
     /// node certificates
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = parse_path)]
     ca: Option<PathBuf>,
     #[command(flatten)]
     format: OutputArgs,
@@ -53,10 +57,10 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
         Some(file) => admin_credentials(file)?,
         None => Credentials {
             token: Some(read_token()?),
-            ca: args.ca.as_deref().map(read_text).transpose()?,
+            ca: args.ca.as_deref().map(read_ca).transpose()?,
         },
     };
-    let urls = urls_or_default(args.urls, &credentials)?;
+    let urls = urls_or_default(named_urls(&args.urls), &credentials)?;
     let client = Client::with_credentials(urls, TIMEOUT, credentials)?;
     let response = request_own_token(&client).await?;
     let token: bitacora_api_types::Token = response.json()?;
@@ -141,20 +145,26 @@ fn read_token() -> Result<String, CliError> {
             "paste the token that `bitacora token create` has printed, and press Enter",
         );
     }
-    let mut line = String::new();
-    io::stdin()
-        .read_line(&mut line)
+    let line = decode_stream(io::stdin().lock().take(TEXT_FILE_MAX_BYTES))
+        .lines()
+        .find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()))
+        .transpose()
         .map_err(|error| CliError::io("cannot read stdin", error))?;
-    if line.trim().is_empty() {
+    let Some(line) = line else {
         let reason = "expected a token on stdin, found nothing; or use --secret cluster.secret";
         return Err(CliError::Usage(reason.to_owned()));
+    };
+    if is_quoted(line.trim()) {
+        return Err(CliError::Usage(
+            "the token has quotes; remove them".to_owned(),
+        ));
     }
     let token =
         TokenText::parse(line.trim()).map_err(|reason| CliError::Usage(reason.to_string()))?;
     Ok(token.as_str().to_owned())
 }
 
-fn read_text(file: &Path) -> Result<String, CliError> {
+fn read_ca(file: &Path) -> Result<String, CliError> {
     let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
-    fs::read_to_string(file).map_err(failed)
+    read_pem_file(file).map_err(failed)
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Credentials, Error, Request, Response};
-use bitacora_types::{Message, NodeUrl, parse_duration};
+use bitacora_types::{Message, NodeUrl, ShellCommand, parse_duration};
 use serde::de::DeserializeOwned;
 
-use super::credentials::{resolve_own_node, resolve_urls_and_credentials};
+use super::credentials::{named_urls, resolve_own_node, resolve_urls_and_credentials};
 use super::curl::curl_command;
 use super::error::CliError;
 use super::exit::Exit;
-use super::output::shell_quote;
 use super::output::{self, OutputFormat};
 
 /// The output format of a command that sends no request.
@@ -52,6 +51,14 @@ impl MessageArgs {
     /// Adds the message to a request.
     pub fn add_to(&self, request: Request) -> Request {
         request.header("Bitacora-Message", self.text())
+    }
+
+    /// Adds the message to a command that is printed.
+    pub fn add_to_command(&self, command: ShellCommand) -> ShellCommand {
+        match self.text() {
+            Some(text) => command.option("--message", text),
+            None => command,
+        }
     }
 
     /// The same client, with the message in all its writes.
@@ -113,21 +120,20 @@ impl ClientArgs {
         build_client(&self.urls, self.timeout)
     }
 
-    /// The `--url` option for a command that is printed as the next step, with a space before it.
-    /// Empty if the user has named no nodes. It repeats `BITACORA_URL`, which may have been set for
-    /// this command only.
-    pub fn url_option(&self) -> String {
-        let urls = self.urls.join(",");
-        if urls.is_empty() {
-            return String::new();
+    /// A command that is printed as the next step, like `undo 7`, for the nodes that the user has
+    /// named. It repeats `BITACORA_URL`, which may have been set for this command only.
+    pub fn command(&self, words: &str) -> ShellCommand {
+        let command = ShellCommand::new(format!("bitacora {words}"));
+        match named_urls(&self.urls).as_slice() {
+            [] => command,
+            urls => command.option("--url", urls.join(",")),
         }
-        format!(" --url {}", shell_quote(&urls))
     }
 
     /// Prints the command that reverts the record `index`.
     pub fn print_undo_hint(&self, index: u64) {
-        let urls = self.url_option();
-        output::print_stderr(&format!("to undo: bitacora undo {index}{urls}"));
+        let undo = self.command(&format!("undo {index}"));
+        output::print_stderr(&format!("to undo: {undo}"));
     }
 
     /// A client for the first node only, unless the user listed several. For queries about one
@@ -136,7 +142,7 @@ impl ClientArgs {
     /// # Errors
     /// Fails like [`build_client`].
     pub fn single_node_client(&self) -> Result<Client, Error> {
-        let is_named = self.urls.iter().any(|url| !url.is_empty());
+        let is_named = !named_urls(&self.urls).is_empty();
         // The login may be for nodes of other machines.
         let client = if is_named {
             self.client()?
@@ -157,7 +163,7 @@ impl ClientArgs {
         if !self.curl {
             return Ok(None);
         }
-        output::print_line(&curl_command(request, &self.client()?));
+        output::print_line(&curl_command(request, &self.client()?)?);
         Ok(Some(Exit::Ok))
     }
 
@@ -230,7 +236,7 @@ pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error
     connect(resolve_urls_and_credentials(named)?, timeout)
 }
 
-fn connect(
+pub(crate) fn connect(
     (urls, credentials): (Vec<String>, Credentials),
     timeout: Duration,
 ) -> Result<Client, Error> {
@@ -261,6 +267,7 @@ pub fn print_response<T: DeserializeOwned>(
 /// # Errors
 /// Fails if the text is not a valid [`NodeUrl`].
 pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
+    let text = text.trim();
     let full = if text.contains("://") {
         text.to_owned()
     } else {
@@ -302,9 +309,10 @@ pub fn parse_duration_within(
 /// # Errors
 /// Fails unless the text is `quorum`, `all` or a positive number.
 pub fn parse_acks(text: &str) -> Result<String, String> {
-    let is_count = text.parse::<u32>().is_ok_and(|count| count > 0);
-    if is_count || matches!(text, "quorum" | "all") {
-        return Ok(text.to_owned());
+    let word = text.trim().to_ascii_lowercase();
+    let is_count = word.parse::<u32>().is_ok_and(|count| count > 0);
+    if is_count || matches!(word.as_str(), "quorum" | "all") {
+        return Ok(word);
     }
     Err(format!(
         "expected quorum, all or a number of nodes, found {text:?}"

@@ -4,13 +4,16 @@
 //! output is dropped. Any other error of stdout is kept until the process ends ([`stdout_error`]),
 //! so no command has to handle it.
 
-use std::fmt::{Display, Write as _};
-use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::fmt::Display;
+use std::io::{self, BufRead, ErrorKind, IsTerminal, Read, Write};
 use std::sync::OnceLock;
 
+use bitacora_types::{ShellCommand, escape_hidden, is_hidden};
 use console::{Style, Term};
 
 use crate::error::CliError;
+
+const ANSWER_MAX_BYTES: u64 = 4096;
 
 static IS_COMMAND: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
@@ -166,41 +169,16 @@ pub fn ask(question: &str) -> Result<bool, CliError> {
     print_stderr_verbatim(&format!("{question} [y/N]"));
     let mut answer = String::new();
     io::stdin()
+        .lock()
+        .take(ANSWER_MAX_BYTES)
         .read_line(&mut answer)
         .map_err(|error| CliError::io("cannot read stdin", error))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// Makes bytes safe to show on a terminal: escapes hidden characters other than line ends and tabs.
-/// The escapes are those of JSON, so that a document stays valid.
+/// Makes bytes safe to show on a terminal.
 fn for_terminal(bytes: &[u8]) -> String {
-    let Ok(text) = str::from_utf8(bytes) else {
-        return describe_binary(bytes.len());
-    };
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_escaped_on_terminal(c) {
-            // Writing to a String cannot fail.
-            let _ = write!(out, "\\u{:04x}", u32::from(c));
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
-
-fn is_escaped_on_terminal(c: char) -> bool {
-    is_hidden(c) && !matches!(c, '\n' | '\t')
-}
-
-/// Whether a character controls a terminal, is invisible, or changes the direction of the text.
-fn is_hidden(c: char) -> bool {
-    c.is_control()
-        || matches!(
-            c,
-            '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}'
-        )
-        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    str::from_utf8(bytes).map_or_else(|_| describe_binary(bytes.len()), escape_hidden)
 }
 
 /// Keeps an error of stdout for [`stdout_error`], unless the reader has closed the pipe. Returns
@@ -244,11 +222,9 @@ pub fn with_invocation_path(text: &str) -> String {
 }
 
 fn replace_binary_name(text: &str, program: &str) -> String {
-    let program = if program.is_empty() {
-        "bitacora".to_owned()
-    } else {
-        shell_quote(program)
-    };
+    let quoted = ShellCommand::new("").arg(program);
+    let quoted = quoted.line().filter(|_| !program.is_empty());
+    let program = quoted.map_or("bitacora", str::trim_start);
     let mut parts = text.split("bitacora ");
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -258,7 +234,7 @@ fn replace_binary_name(text: &str, program: &str) -> String {
             .unwrap_or_default();
         let is_in_path = out.ends_with(|c: char| c.is_alphanumeric() || "/-_.".contains(c));
         let is_command = !is_in_path && IS_COMMAND.get().is_some_and(|is_command| is_command(word));
-        out.push_str(if is_command { &program } else { "bitacora" });
+        out.push_str(if is_command { program } else { "bitacora" });
         out.push(' ');
         out.push_str(part);
     }
@@ -330,29 +306,9 @@ pub fn count(number: impl Display, noun: &str) -> String {
 
 /// Formats a time as `2026-01-31 23:59:59Z`. `unix_ms`: milliseconds since 1970.
 pub fn format_utc(unix_ms: u64) -> String {
-    format!(
-        "{} {}Z",
-        bitacora_os::clock::utc_from_millis(unix_ms).date(),
-        format_time_of_day(unix_ms)
-    )
-}
-
-/// Formats the time of day in UTC as `23:59:59`. `unix_ms`: milliseconds since 1970.
-pub fn format_time_of_day(unix_ms: u64) -> String {
-    let (hour, minute, second) = bitacora_os::clock::utc_from_millis(unix_ms).as_hms();
-    format!("{hour:02}:{minute:02}:{second:02}")
-}
-
-/// Quotes a word for a POSIX shell.
-pub fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=%+,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    if word.contains(is_escaped_on_terminal) {
-        return format!("$'{}'", word.as_bytes().escape_ascii());
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let time = bitacora_os::clock::utc_from_millis(unix_ms);
+    let (hour, minute, second) = time.as_hms();
+    format!("{} {hour:02}:{minute:02}:{second:02}Z", time.date())
 }
 
 #[cfg(test)]
@@ -367,11 +323,6 @@ mod tests {
         ];
         let expected = "NODE   ROLE\nnode1  leader\nn      follower";
         assert_eq!(format_table(&["NODE", "ROLE"], &rows), expected);
-    }
-
-    #[test]
-    fn a_quoted_word_survives_the_escapes_of_a_terminal() {
-        assert_eq!(shell_quote("a'\u{1b}\u{200b}"), r"$'a\'\x1b\xe2\x80\x8b'");
     }
 
     #[test]

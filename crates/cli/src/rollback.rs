@@ -6,18 +6,19 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use bitacora_api_types::{Page, Receipt, Record};
+use bitacora_api_types::Page;
 use bitacora_client::{Client, Method, Request};
-use bitacora_types::Key;
+use bitacora_types::{Key, ShellCommand};
 use globset::Glob;
 
+use super::confirm::confirm;
 use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
-use super::kv::{Consistency, MOMENT, parse_prefix};
-use super::log::{ChangeFormat, format_record, log_request};
+use super::kv::{MOMENT, parse_prefix};
+use super::log::print_last_record;
 use super::options::{ClientArgs, MessageArgs};
-use super::output::{self, shell_quote};
+use super::output;
 use super::progress::Progress;
 use super::reconcile::{
     BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, UntypedValues,
@@ -31,7 +32,7 @@ pub struct RollbackArgs {
     #[command(flatten)]
     range: RangeArgs,
     /// The state to return to: after a log index, this long ago (10m), or at the beginning of a
-    /// date in UTC or of a second (2026-12-31T23:59:00Z)
+    /// date in UTC or of a time (2026-12-31T23:59Z)
     #[arg(long, value_name = MOMENT)]
     to: String,
     /// Only keys that match one of these patterns. * also matches slashes, and a pattern that ends
@@ -89,8 +90,9 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     let mut old = args.read_old_keys(&client, &filter).await?;
     let index = old.header.index;
     let repeat = args.command(index);
-    output::print_stderr_verbatim(&format!("to repeat this: {repeat}"));
-    print_target(&client, index).await;
+    output::print_stderr(&format!("to repeat this: {repeat}"));
+    // The record may be gone, or hidden from this client, and the rollback does not depend on it.
+    let _ = print_last_record(&client, index).await;
 
     let current = filtered_reader(&client, args.lists(), &filter, None);
     let policy = args.policy();
@@ -147,25 +149,6 @@ fn filtered_reader<'a>(
     KeyReader::new(client, lists.collect(), at).with_filter(move |key| filter.selects(key))
 }
 
-/// Shows the last record whose effect stays, so that a wrong `--to` is noticed. Errors are ignored:
-/// the record may be gone, or hidden from this client, and the rollback does not depend on it.
-async fn print_target(client: &Client, index: u64) {
-    let request = log_request(Consistency::Linearizable)
-        .query("from", Some(index))
-        .query("reverse", Some(true))
-        .query("summary", Some(true))
-        .query("limit", Some(1));
-    if let Ok(response) = client.send(&request).await
-        && let Ok(record) = response.json::<Record>()
-    {
-        let line = format_record(&record, ChangeFormat::Inline, None);
-        output::print_stderr_verbatim(&format!(
-            "the last record until then: {}",
-            line.trim_start()
-        ));
-    }
-}
-
 impl RollbackArgs {
     /// The likely reason why no key matches.
     const fn hint(&self) -> &'static str {
@@ -188,10 +171,7 @@ impl RollbackArgs {
     }
 
     fn confirm(&self, question: &str) -> Result<(), CliError> {
-        if self.yes || output::ask(question)? {
-            return Ok(());
-        }
-        Err(CliError::Other("cancelled: nothing was changed".to_owned()))
+        if self.yes { Ok(()) } else { confirm(question) }
     }
 
     const fn policy(&self) -> Policy {
@@ -260,41 +240,38 @@ impl RollbackArgs {
         old: &mut OldKeys,
     ) -> Result<Exit, CliError> {
         let mut writer = Writer::new(client, self.client.timeout, plan);
-        let mut receipt = None;
-        if plan.is_atomic() {
-            receipt = self.try_atomically(&mut writer, plan).await?;
-        }
-        if receipt.is_none() {
+        let is_written = plan.is_atomic() && self.try_atomically(&mut writer, plan).await?;
+        if !is_written {
             // The first batches can push the old values out of the history.
             let copy = old.save().map_err(spool::failed)?;
             self.apply_in_batches(&mut writer, plan, &copy).await?;
         }
 
-        let summary = writer.summary;
+        let (summary, record) = (writer.summary, writer.only_record());
         drop(writer);
         summary.print(
             self.client.output,
             &format!("rollback to index {}: ", old.header.index),
         );
-        if let Some(Receipt { index, .. }) = receipt {
+        if let Some(index) = record {
             self.client.print_undo_hint(index);
         }
         summary.print_lease_advice(&self.client);
         Ok(summary.exit())
     }
 
-    /// Writes the plan in one transaction. Returns `None` if that exceeds a limit of the node, and
+    /// Writes the plan in one transaction. Returns `false` if that exceeds a limit of the node, and
     /// the user agrees to batches.
     async fn try_atomically(
         &self,
         writer: &mut Writer<'_>,
         plan: &mut Plan,
-    ) -> Result<Option<Receipt>, CliError> {
-        let receipt = writer.write_atomically(plan).await?;
-        if receipt.is_none() {
+    ) -> Result<bool, CliError> {
+        let is_written = writer.write_atomically(plan).await?;
+        if !is_written {
             self.confirm("Write it in batches?")?;
         }
-        Ok(receipt)
+        Ok(is_written)
     }
 
     /// Writes the plan in batches. The `copy` of the old values is removed only if all succeed.
@@ -304,11 +281,10 @@ impl RollbackArgs {
         plan: &mut Plan,
         copy: &Path,
     ) -> Result<(), CliError> {
-        let import = format!(
-            "bitacora import {}{}",
-            shell_quote(&copy.to_string_lossy()),
-            self.client.url_option()
-        );
+        let import = self
+            .client
+            .command("import")
+            .path(copy.as_os_str().as_encoded_bytes());
         output::print_stderr(&format!(
             "the old values are in a private file until all are written. If this stops and the \
              history no longer has them, run: {import}"
@@ -328,40 +304,26 @@ impl RollbackArgs {
     }
 
     /// This command, with an index instead of a time.
-    fn command(&self, index: u64) -> String {
-        let option = |name: &str, value: &str| format!("--{name}={}", shell_quote(value));
-        let program = output::with_invocation_path("bitacora rollback");
-        let mut words = vec![format!(
-            "{program} --to {index}{}",
-            self.client.url_option()
-        )];
-        if let Some(text) = self.message.text() {
-            words.push(option("message", text));
-        }
+    fn command(&self, index: u64) -> ShellCommand {
+        let rollback = self.client.command(&format!("rollback --to {index}"));
+        let mut command = self.message.add_to_command(rollback);
         if let Some(prefix) = &self.range.prefix {
-            words.push(option("prefix", prefix));
+            command = command.option("--prefix", prefix);
         }
         if self.range.all {
-            words.push("--all".to_owned());
+            command = command.words("--all");
         }
         for glob in &self.include {
-            words.push(option("include", glob.glob()));
+            command = command.option("--include", glob.glob());
         }
         for glob in &self.exclude {
-            words.push(option("exclude", glob.glob()));
+            command = command.option("--exclude", glob.glob());
         }
         if self.prune {
-            words.push("--prune".to_owned());
+            command = command.words("--prune");
         }
-
-        let keys = &self.range.keys;
-        if keys.iter().any(|key| key.as_bytes().starts_with(b"-")) {
-            words.push("--".to_owned());
-        }
-        for key in keys {
-            words.push(shell_quote(&key.to_string_lossy()));
-        }
-        words.join(" ")
+        let keys: Vec<_> = self.range.keys.iter().map(Key::as_bytes).collect();
+        command.operands(&keys)
     }
 }
 

@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io::{self, IsTerminal};
-use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use bitacora_os::disk::{SystemDisk, replace_file};
+use bitacora_os::file_access::copy_access;
 use bitacora_security::secret::generate;
+use bitacora_types::{ShellCommand, parse_path, read_pem};
 use serde_json::json;
 
 use super::credentials::parse_secret;
@@ -16,7 +17,6 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::options::OutputArgs;
 use super::output;
-use super::output::shell_quote;
 
 /// The end of a key in the file.
 const PEM_KEY_FOOTER: &str = "-----END PRIVATE KEY-----";
@@ -39,7 +39,7 @@ enum SecretCommand {
     /// Example: bitacora secret new --file cluster.secret
     New {
         /// Write the secret to this file, readable only by its owner. An existing secret is kept
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = parse_path)]
         file: Option<PathBuf>,
     },
     /// Print the CA certificate that clients use to verify the nodes
@@ -152,14 +152,13 @@ enum RotationStep {
 /// Applies one step of a rotation to the file. Returns the instructions for the next step.
 fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
     let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
-    let text = fs::read_to_string(file).map_err(failed)?;
+    let old = fs::File::open(file).map_err(failed)?;
+    let text = read_pem(&old).map_err(failed)?;
     parse_secret(file, text.as_bytes())?;
     let changed = apply_rotation_step(step, &text, new_key()?).map_err(|reason| {
         let reason = format!("{}: {reason}; nothing was changed", file.display());
         CliError::Other(reason)
     })?;
-    // The file keeps its owner and mode, because the nodes may run as another user.
-    let before = fs::metadata(file).map_err(failed)?;
     write(file, &changed)?;
     let not_restored = |error| {
         let context = format!(
@@ -169,21 +168,26 @@ fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
         );
         CliError::io(context, error)
     };
-    chown(file, Some(before.uid()), Some(before.gid())).map_err(not_restored)?;
-    fs::set_permissions(file, before.permissions()).map_err(not_restored)?;
-    let name = shell_quote(&file.to_string_lossy());
+    // The nodes may run as another user.
+    fs::File::open(file)
+        .and_then(|new| copy_access(&old, &new))
+        .map_err(not_restored)?;
+    let [ca, swap, drop] = ["ca", "swap", "drop"].map(|action| {
+        ShellCommand::new(format!("bitacora secret {action}"))
+            .path(file.as_os_str().as_encoded_bytes())
+    });
     Ok(match step {
         RotationStep::Add => format!(
-            "next: copy the file to all nodes, and the new output of `bitacora secret ca {name}` \
-             to all clients. Log in again. Then run `bitacora secret swap {name}`"
+            "next: copy the file to all nodes, and the new output of `{ca}` \
+             to all clients. Log in again. Then run `{swap}`"
         ),
         RotationStep::Swap => format!(
             "next: copy the file to all nodes. There is a new admin token. When nobody uses the \
-             old one, run `bitacora secret drop {name}`"
+             old one, run `{drop}`"
         ),
         RotationStep::Drop => format!(
-            "next: copy the file to all nodes, log in again, and give the new output of `bitacora \
-             secret ca {name}` to all clients: with the old certificate, anyone with the old \
+            "next: copy the file to all nodes, log in again, and give the new output of \
+             `{ca}` to all clients: with the old certificate, anyone with the old \
              secret could still impersonate a node"
         ),
     })

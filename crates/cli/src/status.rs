@@ -7,6 +7,7 @@ use bitacora_api_types::{
 };
 use bitacora_client::tools::is_explicit_node_list;
 use bitacora_client::{Method, Request};
+use bitacora_types::ShellCommand;
 
 use super::doctor;
 use super::error::CliError;
@@ -87,12 +88,11 @@ fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
         let is_explicit = urls.len() == 1 || is_explicit_node_list(urls);
         let short = |url: &String| url.strip_prefix("http://").unwrap_or(url).to_owned();
         let urls = urls.iter().map(short).collect::<Vec<_>>().join(",");
-        let option = if is_explicit {
-            format!(" --url {urls}")
-        } else {
-            String::new()
-        };
-        lines.push(format!("`bitacora doctor{option}` says what to do next"));
+        let mut doctor = ShellCommand::new("bitacora doctor");
+        if is_explicit {
+            doctor = doctor.option("--url", urls);
+        }
+        lines.push(format!("`{doctor}` says what to do next"));
     }
     lines.join("\n")
 }

@@ -229,10 +229,8 @@ async fn rotate(args: RenewArgs, grace: Option<String>) -> Result<(), CliError> 
     let request = args.message.add_to(post(&path, &body, client));
     issue(&request, client).await?;
     if !client.curl && client.output == OutputFormat::Table {
-        let urls = client.url_option();
-        output::print_stderr(&format!(
-            "`bitacora token list{urls}` shows when the old token expires"
-        ));
+        let list = client.command("token list");
+        output::print_stderr(&format!("`{list}` shows when the old token expires"));
     }
     Ok(())
 }

@@ -31,7 +31,10 @@ pub fn markdown_table() -> String {
     let mut out = String::new();
     for row in OPTIONS {
         let mut value = row.describe_values();
-        if matches!(row.kind, OptionKind::Text(_) | OptionKind::Switch(_)) {
+        if matches!(
+            row.kind,
+            OptionKind::Text(_) | OptionKind::Path(_) | OptionKind::Switch(_)
+        ) {
             value = format!("`{}`", value.replace('|', "\\|"));
         }
         let name = row.name;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use bitacora_types::NodeUrl;
+use bitacora_types::{NodeUrl, parse_path};
 
 use super::validate::{LegacyRole, RawSettings};
 use super::{Bootstrap, DEFAULT_DATA_DIR, DEFAULT_LISTEN, TimingConfig};
@@ -78,7 +78,10 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
             "environment ARCHIVO_LOG",
             "expected a file name, found nothing",
         ),
-        file => raw.journal = file.map(Into::into),
+        Some(file) => {
+            raw.journal = raw.ok_or_add_error("environment ARCHIVO_LOG", parse_path(file));
+        }
+        None => {}
     }
     let is_used = ["NODE_ID", "PUERTO", "ES_LIDER"]
         .iter()
@@ -150,9 +153,9 @@ impl<'a> LegacyEnv<'a> {
     fn collect_bootstrap(&self, raw: &mut RawSettings) {
         let followers = self.followers(raw);
         let leader = self.get("URL_LIDER").filter(|text| !text.is_empty());
-        let role = match self.get("ES_LIDER") {
-            Some("1" | "true" | "True") => LegacyRole::Leader,
-            Some("0" | "false" | "False") => LegacyRole::Follower,
+        let role = match self.get("ES_LIDER").map(str::to_ascii_lowercase).as_deref() {
+            Some("1" | "true") => LegacyRole::Leader,
+            Some("0" | "false") => LegacyRole::Follower,
             None if leader.is_some() => LegacyRole::Follower,
             // Only a name or a port is set. Then `peers` lists the other nodes.
             None => return,

@@ -441,17 +441,3 @@ pub fn describe_oversized_state(state_bytes: u64, state_max_bytes: u64) -> Strin
         state_bytes >> 20
     )
 }
-
-/// The path of a local file or directory.
-///
-/// # Errors
-/// It has a zero byte, or is a URL, which would silently become a folder such as `s3:`.
-pub fn parse_path(text: &str) -> Result<PathBuf, String> {
-    if text.contains('\0') {
-        return Err("expected a path, found a zero byte".to_owned());
-    }
-    if text.contains("://") {
-        return Err("expected a local path, found a URL".to_owned());
-    }
-    Ok(text.into())
-}

@@ -9,15 +9,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bitacora_types::{parse_path, read_text};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::options::OptionKind::{Number, Size, Switch, Text, Time};
+use super::options::OptionKind::{self, Number, Size, Switch, Text, Time};
 use super::options::{OPTIONS, OptionSpec};
 use super::validate::{self, ConfigError, RawSettings};
 use super::{Config, legacy_env};
 
 const ENV_PREFIX: &str = "BITACORA_";
+/// Each unknown name in a file takes a search for its line, and for a similar name.
+const NAMES_MAX: usize = 200;
 const CONFIG: &str = "config";
 const CONFIG_VARIABLE: &str = "BITACORA_CONFIG";
 /// Variables with this prefix that are not options of a node: the path of the file, and what the
@@ -44,7 +47,7 @@ impl Args for ServeArgs {
         let config = Arg::new(CONFIG)
             .long(CONFIG)
             .value_name("FILE")
-            .value_parser(clap::value_parser!(PathBuf))
+            .value_parser(parse_path)
             .help(format!(
                 "TOML file with any of these options [env: {CONFIG_VARIABLE}]"
             ));
@@ -123,9 +126,13 @@ pub fn load(
 ) -> Result<Config, ConfigError> {
     let environment: EnvVars = environment.into_iter().collect();
     let mut raw = RawSettings::default();
-    let named = environment.get(CONFIG_VARIABLE).map(PathBuf::from);
-    if let Some(path) = args.config.clone().or(named) {
-        let text = std::fs::read_to_string(&path)
+    let path = args.config.clone().or_else(|| {
+        let named = parse_path(environment.get(CONFIG_VARIABLE)?);
+        raw.ok_or_add_error(format!("environment {CONFIG_VARIABLE}"), named)
+    });
+    if let Some(path) = path {
+        let text = std::fs::File::open(&path)
+            .and_then(read_text)
             .map_err(|error| format!("expected a readable TOML file, found: {error}"));
         if let Some(text) = raw.ok_or_add_error(format!("file {}", path.display()), text) {
             collect_file(&path, &text, &mut raw);
@@ -186,6 +193,13 @@ fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
             return;
         }
     };
+    if table.len() > NAMES_MAX {
+        let problem = format!(
+            "expected at most {NAMES_MAX} options, found {}",
+            table.len()
+        );
+        return raw.add_error(format!("file {file}"), problem);
+    }
     for (key, value) in table {
         let name: &str = key.as_ref();
         let origin = format!(
@@ -215,7 +229,9 @@ fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
 /// Converts the value to text. A size may be a string or a number.
 fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
     let expected = match (&row.kind, value) {
-        (Text(_) | Size(..) | Time(..), DeValue::String(text)) => return Ok(text.to_string()),
+        (Text(_) | OptionKind::Path(_) | Size(..) | Time(..), DeValue::String(text)) => {
+            return Ok(text.to_string());
+        }
         (Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
         (Number(..) | Size(..), DeValue::Integer(number)) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
@@ -224,7 +240,7 @@ fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
             );
         }
         (Size(..) | Time(..), _) => format!("{}, in quotes", row.describe_values()),
-        (Text(_), _) => format!("a quoted string ({})", row.value_name),
+        (Text(_) | OptionKind::Path(_), _) => format!("a quoted string ({})", row.value_name),
         (Switch(_), _) => format!("{} without quotes", row.value_name),
         (Number(..), _) => format!("a whole number of {}", row.value_name),
     };

@@ -82,9 +82,9 @@ impl FromStr for Location {
         let providers = [Provider::S3, Provider::Gcs, Provider::Azure];
         let provider = providers
             .into_iter()
-            .find(|provider| provider.scheme() == scheme);
+            .find(|provider| provider.scheme().eq_ignore_ascii_case(scheme));
         if provider.is_none() && !text.contains("://") {
-            return crate::parse_path(text).map(Self::Local);
+            return bitacora_types::parse_path(text).map(Self::Local);
         }
         let rest = rest
             .strip_prefix("//")
@@ -96,6 +96,11 @@ impl FromStr for Location {
             .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
         let has_invalid_segment = rest.split('/').any(|part| matches!(part, "" | "." | ".."));
         let has_invalid_char = path.contains(|c: char| c.is_control() || c == '?');
+        if text.trim() != text || bitacora_types::is_quoted(text) {
+            return Err(
+                "expected a URL without quotes, a space or a carriage return around it".to_owned(),
+            );
+        }
         if !is_valid_bucket || has_invalid_segment || has_invalid_char {
             return Err(EXPECTED.to_owned());
         }

@@ -11,11 +11,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bitacora_types::{
-    BODY_MAX_BYTES, NodeName, NodeUrl, format_duration, parse_duration, parse_size, whole_ms,
+    BODY_MAX_BYTES, NodeName, NodeUrl, ValidationError, format_duration, is_quoted, parse_duration,
+    parse_path, parse_size, whole_ms,
 };
 use bytesize::ByteSize;
 
-use self::OptionKind::{Number, Size, Switch, Text, Time};
+use self::OptionKind::{Number, Path, Size, Switch, Text, Time};
 use super::{
     BackupConfig, InsecureMode, JoinAs, LimitsConfig, Location, LogConfig, LogFormat, Peer,
     TelemetryConfig, TimingConfig,
@@ -45,6 +46,8 @@ pub enum OptionKind {
     Time(u64, u64, fn(&mut ConfigDraft, Duration)),
     /// A string. The function also parses it, or returns an error text.
     Text(fn(&mut ConfigDraft, &str) -> Result<(), String>),
+    /// Like `Text`, but white space around it is an error, and is not removed.
+    Path(fn(&mut ConfigDraft, &str) -> Result<(), String>),
     /// On or off. The flag without a value means on.
     Switch(fn(&mut ConfigDraft, bool)),
 }
@@ -65,7 +68,8 @@ impl OptionSpec {
     /// # Errors
     /// The text is not a value of this option, or is outside its limits. The message says what was
     /// expected.
-    pub fn set(&self, draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
+    pub fn set(&self, draft: &mut ConfigDraft, given: &str) -> Result<(), String> {
+        let text = given.trim();
         let invalid = || format!("expected {}, found {text:?}", self.describe_values());
         let within = |number: Option<u64>, min, max| {
             number
@@ -73,12 +77,21 @@ impl OptionSpec {
                 .ok_or_else(invalid)
         };
         match self.kind {
+            Path(set) => set(draft, given)?,
+            _ if is_quoted(text) => return Err(format!("{}; remove its quotes", invalid())),
             Text(set) => set(draft, text)?,
-            Switch(set) => set(draft, text.parse().map_err(|_| invalid())?),
+            Switch(set) => set(
+                draft,
+                text.to_ascii_lowercase().parse().map_err(|_| invalid())?,
+            ),
             Number(min, max, set) => set(draft, within(text.parse().ok(), min, max)?),
             Size(min, max, set) => set(draft, within(parse_size(text).ok(), min, max)?),
             Time(min, max, set) => {
-                let ms = within(parse_duration(text).ok().map(whole_ms), min, max)?;
+                let parsed = parse_duration(text);
+                if let Err(ambiguous @ ValidationError::MonthsOrMinutes(_)) = parsed {
+                    return Err(ambiguous.into());
+                }
+                let ms = within(parsed.ok().map(whole_ms), min, max)?;
                 set(draft, Duration::from_millis(ms));
             }
         }
@@ -103,9 +116,9 @@ impl OptionSpec {
             }
             Time(min, max, _) => {
                 let limits = limits(min, max, |ms| format_duration(Duration::from_millis(ms)));
-                format!("a whole number with a unit (ms, s, m, h, d){limits}")
+                format!("a duration (ms, s, m, h, d, w){limits}")
             }
-            Text(_) | Switch(_) => self.value_name.to_owned(),
+            Text(_) | Path(_) | Switch(_) => self.value_name.to_owned(),
         }
     }
 }
@@ -197,11 +210,11 @@ pub const OPTIONS: &[OptionSpec] = &[
         Switch(|draft, on| draft.is_preferred_leader = on),
         "This node requests leadership when it has caught up: once after each start, and after it \
          has had no leader for longer than an election timeout. Set it on one node only."),
-    row("data_dir", "\"bitacora-data\"", "DIRECTORY", Text(set_data_dir),
+    row("data_dir", "\"bitacora-data\"", "DIRECTORY", Path(set_data_dir),
         "Directory for all data of this node. Every node needs its own directory. All of it must \
          be on one file system."),
     row("cluster_secret_file", "\"\"", "FILE",
-        Text(|draft, text| { draft.secret_file = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.secret_file = optional_path(text)?; Ok(()) }),
         "Path to the cluster secret from bitacora secret new. Must be the same on all nodes. \
          Enables TLS between nodes, and requires TLS and a token from clients. Required if other \
          machines can reach the node. Reloaded when it changes."),
@@ -214,18 +227,18 @@ pub const OPTIONS: &[OptionSpec] = &[
         "More host names by which clients reach this node. If clients need no token, a node serves \
          only these, IP addresses, localhost and the names of the members, to prevent DNS rebinding."),
     row("tls_cert", "\"\"", "FILE",
-        Text(|draft, text| { draft.tls_cert = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.tls_cert = optional_path(text)?; Ok(()) }),
         "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster \
          CA. Reloaded when it changes."),
     row("tls_key", "\"\"", "FILE",
-        Text(|draft, text| { draft.tls_key = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.tls_key = optional_path(text)?; Ok(()) }),
         "Private key of tls_cert, as PEM."),
     row("client_ca", "\"\"", "FILE",
-        Text(|draft, text| { draft.client_ca = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.client_ca = optional_path(text)?; Ok(()) }),
         "CA certificates, as PEM. A client with a certificate from them needs no token, and may \
          read and write all keys unless credentials_file limits it. Reloaded when it changes."),
     row("credentials_file", "\"\"", "FILE",
-        Text(|draft, text| { draft.credentials_file = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.credentials_file = optional_path(text)?; Ok(()) }),
         "TOML file that declares tokens, and the rights of client certificates \
          (docs/security.md). Reloaded when it changes."),
     row("heartbeat_interval", "\"100ms\"", "DURATION",
@@ -294,7 +307,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         Time(1, HOUR_MS, |draft, time| draft.limits.drain_timeout = time),
         "Grace period for in-flight requests after SIGTERM."),
     row("backup_dir", "\"\"", "DIRECTORY|URL",
-        Text(|draft, text| { draft.backups.dir = optional_location(text)?; Ok(()) }),
+        Path(|draft, text| { draft.backups.dir = optional_location(text)?; Ok(()) }),
         "Folder for scheduled backups, written by the leader: s3://BUCKET/PATH, gs://BUCKET/PATH, \
          az://CONTAINER/PATH, or a directory on another disk than data_dir. Set it on all nodes. \
          Without restore_from, no new cluster starts beside the backups of another one. Empty: no \
@@ -307,12 +320,12 @@ pub const OPTIONS: &[OptionSpec] = &[
         "Number of generations to retain in backup_dir. Each is a full backup with the entries \
          after it, and usually covers a day."),
     row("backup_key_file", "\"\"", "FILE",
-        Text(|draft, text| { draft.backups.key_file = optional_path(text); Ok(()) }),
+        Path(|draft, text| { draft.backups.key_file = optional_path(text)?; Ok(()) }),
         "File with the key that encrypts and authenticates backups: 64 hexadecimal digits. Further \
          lines have old keys, for reading. restore_from then takes only files that one of them \
          opens. Empty: backups are not encrypted."),
     row("restore_from", "\"\"", "PATH|URL",
-        Text(|draft, text| { draft.backups.restore_from = optional_location(text)?; Ok(()) }),
+        Path(|draft, text| { draft.backups.restore_from = optional_location(text)?; Ok(()) }),
         "A new cluster starts from this backup or etcd snapshot, or from the only head in \
          this folder. Used only if all initial members are present and empty. If it is backup_dir \
          and has no files, the cluster starts empty. After any error, the nodes wait."),
@@ -366,7 +379,7 @@ fn set_moved_from(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 fn set_allowed_hosts(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     draft.allowed_hosts.clear();
-    for name in text.split(',').filter_map(|name| non_empty(name.trim())) {
+    for name in split_list(text) {
         if !name.bytes().all(is_valid) {
             return Err(format!(
                 "expected host names without a scheme, a port or a wildcard, found {name:?}"
@@ -378,12 +391,8 @@ fn set_allowed_hosts(draft: &mut ConfigDraft, text: &str) -> Result<(), String> 
 }
 
 fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    if text.trim().is_empty() {
-        draft.peers.clear();
-        return Ok(());
-    }
     let mut peers: Vec<Peer> = Vec::new();
-    for part in text.split(',').map(str::trim) {
+    for part in split_list(text) {
         let Some((name, url)) = part.split_once('=') else {
             return Err(format!("expected name=http://host:port, found {part:?}"));
         };
@@ -400,6 +409,7 @@ fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         }
         peers.push(Peer { name, url });
     }
+    refuse_only_commas(text, peers.is_empty())?;
     // The order of the peers has no meaning.
     peers.sort();
     draft.peers = peers;
@@ -407,13 +417,8 @@ fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    let text = text.trim();
-    if text.is_empty() {
-        draft.join = None;
-        return Ok(());
-    }
     let mut urls: Vec<NodeUrl> = Vec::new();
-    for part in text.split(',').map(str::trim) {
+    for part in split_list(text) {
         // Also accept `host:port`, the form that `--url` takes and that `up` prints.
         let scheme = if part.contains(':') && !part.contains("://") {
             "http://"
@@ -426,15 +431,24 @@ fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         }
         urls.push(url);
     }
-    draft.join = Some(urls);
+    refuse_only_commas(text, urls.is_empty())?;
+    draft.join = (!urls.is_empty()).then_some(urls);
+    Ok(())
+}
+
+/// Variables that are not set leave such a list, with which a node would found its own cluster.
+fn refuse_only_commas(text: &str, is_empty: bool) -> Result<(), String> {
+    if is_empty && !text.is_empty() {
+        return Err(format!("expected nodes, found only commas: {text:?}"));
+    }
     Ok(())
 }
 
 fn set_join_as(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.join_as = match text {
+    draft.join_as = match text.to_ascii_lowercase().as_str() {
         "voter" => JoinAs::Voter,
         "learner" => JoinAs::Learner,
-        other => return Err(format!("expected voter or learner, found {other:?}")),
+        _ => return Err(format!("expected voter or learner, found {text:?}")),
     };
     Ok(())
 }
@@ -443,7 +457,7 @@ fn set_data_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Err("expected the path of a directory, found nothing".to_owned());
     }
-    draft.data_dir = Some(crate::parse_path(text)?);
+    draft.data_dir = Some(parse_path(text)?);
     Ok(())
 }
 
@@ -452,16 +466,21 @@ fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn optional_path(text: &str) -> Option<PathBuf> {
-    non_empty(text).map(PathBuf::from)
+/// The elements of a list, without spaces and stray commas.
+fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').filter_map(|part| non_empty(part.trim()))
+}
+
+fn optional_path(text: &str) -> Result<Option<PathBuf>, String> {
+    non_empty(text).map(parse_path).transpose()
 }
 
 fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.insecure = match text {
+    draft.insecure = match text.to_ascii_lowercase().as_str() {
         "" => InsecureMode::Off,
         "clients" => InsecureMode::Clients,
         "all" => InsecureMode::All,
-        other => return Err(format!("expected clients or all, found {other:?}")),
+        _ => return Err(format!("expected clients or all, found {text:?}")),
     };
     Ok(())
 }
@@ -481,23 +500,23 @@ fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "_:-".contains(c))
     };
-    let valid = text
-        .split(',')
-        .map(str::trim)
+    let directives: Vec<_> = split_list(text).collect();
+    let valid = directives
+        .iter()
         .all(|directive| match directive.split_once('=') {
             Some((target, level)) => is_target(target) && is_level(level),
             None => is_level(directive),
         });
-    if !valid {
+    if !valid || directives.is_empty() {
         let expected = "error, warn, info, debug or trace, or info,bitacora_consensus=debug";
         return Err(format!("expected {expected}, found {text:?}"));
     }
-    text.clone_into(&mut draft.telemetry.log_level);
+    draft.telemetry.log_level = directives.join(",");
     Ok(())
 }
 
 fn set_log_format(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.telemetry.log_format = match text {
+    draft.telemetry.log_format = match text.to_ascii_lowercase().as_str() {
         "auto" => LogFormat::Auto,
         "json" => LogFormat::Json,
         "text" => LogFormat::Text,

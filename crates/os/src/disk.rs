@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bitacora_types::{Index, whole_ms};
+use bitacora_types::{read_pem, read_text};
 use bytes::Bytes;
 
 use super::process;
@@ -469,12 +470,20 @@ pub fn open_append(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Reads a whole file that the user named. Also works with pipes.
+/// Reads a text file that the user named. Also works with pipes.
 ///
 /// # Errors
-/// The file cannot be opened or read.
-pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    std::fs::read(path)
+/// The file cannot be opened, or those of [`read_text`].
+pub fn read_text_file(path: &Path) -> io::Result<String> {
+    read_text(File::open(path)?)
+}
+
+/// The same for certificates and keys.
+///
+/// # Errors
+/// The file cannot be opened, or those of [`read_pem`].
+pub fn read_pem_file(path: &Path) -> io::Result<String> {
+    read_pem(File::open(path)?)
 }
 
 /// The file system of the machine.

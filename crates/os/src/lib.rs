@@ -7,6 +7,7 @@ pub mod clock;
 pub mod disk;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fake;
+pub mod file_access;
 pub mod panic;
 pub mod process;
 pub mod random;

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_os::disk::{OpenMode, read_exact_at};
+use bitacora_os::disk::{FileReader, OpenMode};
 use bitacora_os::{Os, lock};
+use bitacora_types::read_pem;
 
 use super::certificates::CertificateAuthority;
 use super::client_ca::ClientCa;
@@ -19,8 +20,6 @@ use super::tls::{CustomKeys, Tls, TlsError};
 
 /// How often the files are read.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum size of a key file.
-const FILE_MAX_BYTES: u64 = 1 << 20;
 
 /// The files with the keys of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,8 +265,7 @@ impl Source {
 
 fn read_file(os: &Os, path: &Path) -> io::Result<Vec<u8>> {
     let file = os.disk.open(path, OpenMode::Read)?;
-    let length = usize::try_from(file.len()?.min(FILE_MAX_BYTES)).unwrap_or_default();
-    read_exact_at(&*file, 0, length)
+    read_pem(FileReader::new(&*file)).map(String::into_bytes)
 }
 
 /// The content of the files of one option.

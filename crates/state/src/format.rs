@@ -33,6 +33,8 @@ impl Format {
     pub const SUSPENSIONS: Self = Self(16);
     /// The same format adds the timing of a write that has an id.
     pub const WRITE_TIMINGS: Self = Self::SUSPENSIONS;
+    /// From it on, a put without a type also keeps YAML and TOML.
+    pub const DOCUMENT_KEYS: Self = Self::SUSPENSIONS;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::SUSPENSIONS;
 

@@ -25,7 +25,7 @@ use crate::command::txn::{
 };
 use crate::command::{
     Annotation, Command, Denied, Expiry, Format, Maker, NewToken, Outcome, Precondition, Principal,
-    Proposal, Timing, TokenChange, TokenExpiry, TokenOutcome, Typing, UnsupportedFormat,
+    Proposal, PutValue, Timing, TokenChange, TokenExpiry, TokenOutcome, Typing, UnsupportedFormat,
     decode_proposal, encode_proposal,
 };
 use crate::snapshot::{Form, encoded_len, in_turn};
@@ -134,6 +134,25 @@ fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
         lease: None,
     };
     assert_eq!(*entry, IndexEntry::inline(value("4"), numbers));
+}
+
+#[test]
+fn a_put_keeps_yaml_only_from_format_16_on() {
+    let yaml = Value::with_content_type("a: 1", "application/yaml").unwrap();
+    let (state, _) = run(&[Some(proposal(Command::put_all(vec![(key("k"), yaml)])))]);
+    let mut view = state.view();
+    for (format, expected) in [
+        (Format::JSON_KEYS, ""),
+        (Format::DOCUMENT_KEYS, "application/yaml"),
+    ] {
+        view.upgrade_format(format);
+        let put = PutValue {
+            key: &key("k"),
+            value: &value("a: 2"),
+            typing: Typing::RefuseIfJson,
+        };
+        assert_eq!(view.value_to_store(put).unwrap().content_type(), expected);
+    }
 }
 
 #[test]

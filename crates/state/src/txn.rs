@@ -3,7 +3,7 @@
 //! While a transaction runs, all other requests wait. So the number of keys and bytes that it reads
 //! is limited. All nodes have the same limits, because all nodes must get the same outcome.
 
-use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value, is_json_type};
+use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Syntax, Value};
 
 use crate::changes::ChangeSource;
 use crate::command::txn::{
@@ -11,6 +11,7 @@ use crate::command::txn::{
     TxnResult,
 };
 use crate::command::{Expiry, PutValue, Typing};
+use crate::format::Format;
 use crate::kv::StateView;
 use crate::leases::Lease;
 use crate::tables::ReadError;
@@ -118,12 +119,12 @@ impl StateView {
         };
         let current = self.values.load(put.key, entry)?;
         let content_type = current.value().content_type();
-        if !is_json_type(content_type) {
-            return Ok(put.value.clone());
-        }
         let not_json = || TxnError::NotJson(put.key.clone()).into();
-        if put.typing == Typing::RefuseIfJson {
-            return Err(not_json());
+        match Syntax::from_content_type(content_type) {
+            Some(Syntax::Json) if put.typing == Typing::RefuseIfJson => return Err(not_json()),
+            Some(Syntax::Json) => {}
+            Some(Syntax::Yaml | Syntax::Toml) if self.format() >= Format::DOCUMENT_KEYS => {}
+            _ => return Ok(put.value.clone()),
         }
         // Cannot fail: both parts come from valid values.
         Value::with_content_type(put.value, content_type).map_err(|_| not_json())

@@ -1,19 +1,51 @@
-//! Values whose content type is JSON.
+//! Checks JSON, and says why it is invalid.
 
 use serde::de::IgnoredAny;
+
+use crate::text::TextError;
 
 /// Why bytes are not JSON, with the line and the column.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct JsonError(String);
 
-/// Whether a content type is `application/json`, or has the suffix `+json` (RFC 6839).
-///
-/// The state machine uses this rule, so it is a part of the data format.
-pub fn is_json_type(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default();
-    let essence = essence.trim().to_ascii_lowercase();
-    essence == "application/json" || essence.ends_with("+json")
+impl JsonError {
+    /// The parser's error for `json`. It also names a habit that other formats allow.
+    pub fn new(error: &serde_json::Error, json: &[u8]) -> Self {
+        match habit(error, json).filter(|_| error.is_syntax()) {
+            Some(habit) => Self(format!("{error}: JSON allows no {habit}")),
+            None => Self(error.to_string()),
+        }
+    }
+}
+
+impl From<TextError> for JsonError {
+    fn from(error: TextError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// What is at the place of an error.
+fn habit(error: &serde_json::Error, json: &[u8]) -> Option<&'static str> {
+    let lines = json.split_inclusive(|byte| *byte == b'\n');
+    let earlier = lines.take(error.line().checked_sub(1)?);
+    let offset = earlier.map(<[u8]>::len).sum::<usize>() + error.column().checked_sub(1)?;
+    let (before, rest) = json.split_at_checked(offset)?;
+    Some(match rest {
+        [b'/', b'/' | b'*', ..] | [b'#', ..] => "comments",
+        [b'}' | b']', ..] if before.trim_ascii_end().ends_with(b",") => "trailing comma",
+        [b'\'', ..] | [0xe2, 0x80, 0x98..=0x9d, ..] => "quotes other than \"",
+        [0xc2, 0xa0, ..] => "no-break space",
+        [0xef, 0xbb, 0xbf, ..] => "byte order mark",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "UTF-16",
+        [0, ..] => "zero byte, as in UTF-16 without a byte order mark",
+        _ => return None,
+    })
+}
+
+/// Like [`check_json`], without the cost of an explanation.
+pub fn is_json(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(bytes).is_ok() && str::from_utf8(bytes).is_ok()
 }
 
 /// Checks the grammar of RFC 8259. Numbers and nesting have no limit.
@@ -21,18 +53,10 @@ pub fn is_json_type(content_type: &str) -> bool {
 /// # Errors
 /// The bytes are not exactly one JSON value in UTF-8.
 pub fn check_json(bytes: &[u8]) -> Result<(), JsonError> {
-    serde_json::from_slice::<IgnoredAny>(bytes).map_err(|error| JsonError(error.to_string()))?;
+    serde_json::from_slice::<IgnoredAny>(bytes).map_err(|error| JsonError::new(&error, bytes))?;
     // The parser does not decode the strings that it skips.
-    let Err(error) = str::from_utf8(bytes) else {
-        return Ok(());
-    };
-    let valid = bytes.get(..error.valid_up_to()).unwrap_or_default();
-    let mut lines = valid.rsplit(|byte| *byte == b'\n');
-    let column = lines.next().unwrap_or_default().len() + 1;
-    let line = lines.count() + 1;
-    Err(JsonError(format!(
-        "invalid UTF-8 at line {line} column {column}"
-    )))
+    crate::decode_text(bytes)?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -40,26 +64,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_case_and_suffixes_do_not_hide_the_type() {
-        for json in ["Application/JSON ; charset=utf-8", "application/ld+json"] {
-            assert!(is_json_type(json), "{json}");
-        }
-        for other in ["", "application/x-ndjson", "text/plain; a=b+json"] {
-            assert!(!is_json_type(other), "{other}");
-        }
-    }
-
-    #[test]
-    fn an_error_has_its_line_and_column() {
-        let cases: [(&[u8], _); 4] = [
+    fn an_error_has_its_place_and_its_cause() {
+        let cases: [(&[u8], _); 12] = [
             (b"{\n\"a\": True}", "line 2 column 6"),
-            (b"[\n\"\xff\"]", "line 2 column 2"),
+            (b"[\n\"\xff\"]", "line 2 is not valid UTF-8"),
             (b"1 2", "line 1 column 3"),
             (b"", "line 1 column 0"),
+            (b"{\r\n  // a\r\n}", "no comments"),
+            (b"{\"a\": 1 /* a */}", "no comments"),
+            (b"{\"a\": 1,\n}", "no trailing comma"),
+            (b"[1, ]", "no trailing comma"),
+            (b"{'a': 1}", "no quotes other than"),
+            (b"\xef\xbb\xbf{}", "no byte order mark"),
+            (b"\xff\xfe1\0", "no UTF-16"),
+            (b"{\0}\0", "no zero byte"),
         ];
-        for (bytes, place) in cases {
+        for (bytes, expected) in cases {
             let error = check_json(bytes).unwrap_err().to_string();
-            assert!(error.ends_with(place), "{error}");
+            assert!(error.contains(expected), "{error}");
+            assert!(!is_json(bytes));
         }
         let deep = "[".repeat(100_000) + "1e999" + &"]".repeat(100_000);
         assert_eq!(check_json(deep.as_bytes()), Ok(()));

@@ -3,12 +3,17 @@
 //! All modules use them. A value of one of these types is always valid, so input is checked once,
 //! where it enters the program.
 
+mod hidden;
 mod json;
 mod key;
 mod message;
 mod number;
+mod shell;
+mod syntax;
+mod text;
 mod timeline;
 mod token;
+mod typed;
 mod value;
 
 use std::fmt;
@@ -16,20 +21,30 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
-pub use self::json::{JsonError, check_json, is_json_type};
+pub use self::hidden::{escape_hidden, is_hidden};
+pub use self::json::{JsonError, check_json, is_json};
 pub use self::key::Key;
 pub use self::message::Message;
 pub use self::number::{narrow, subtract};
+pub use self::shell::ShellCommand;
+pub use self::syntax::Syntax;
+pub use self::text::{
+    TEXT_FILE_MAX_BYTES, TextError, decode_stream, decode_text, read_bytes, read_pem, read_text,
+};
 pub use self::timeline::{RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
+pub use self::typed::{
+    format_duration, is_quoted, parse_duration, parse_index, parse_path, parse_size, whole_ms,
+};
 pub use self::value::{Content, IndexEntry, KeyEntry, KeyMetadata, Value, ValueRef};
 
 /// Maximum length of a key in bytes.
 pub const KEY_MAX_BYTES: usize = 4096;
 /// Maximum length of a value in bytes.
 pub const VALUE_MAX_BYTES: usize = 3 << 19;
+/// Maximum size of a file that becomes one value. UTF-16 may take twice the bytes, and has a mark.
+pub const VALUE_FILE_MAX_BYTES: u64 = 2 * VALUE_MAX_BYTES as u64 + 2;
 /// Maximum size of a request body that a node can be configured to accept.
 pub const BODY_MAX_BYTES: u64 = 64 << 20;
 /// Maximum length of a [`WriteId`] in bytes.
@@ -151,65 +166,10 @@ pub enum ValidationError {
     NodeUrlTooLong(usize),
     #[error("{0:?} is not the id of a lease: 1 to 16 hexadecimal digits, not all zero")]
     LeaseId(String),
-    #[error("{0:?} is not a duration like 500ms, 2s, 1m, 24h or 30d")]
+    #[error("{0:?} is not a duration like 500ms, 2s, 1h30m, 30d or 2w, in whole numbers")]
     Duration(String),
-}
-
-/// Parses a duration like `500ms`, `2s`, `1m`, `24h` or `30d`. The unit is required.
-///
-/// # Errors
-/// The text is not a whole number followed by one of these units, or its milliseconds overflow a
-/// `u64`.
-pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
-    let invalid = || ValidationError::Duration(text.to_owned());
-    let unit_at = text
-        .find(|c: char| !c.is_ascii_digit())
-        .ok_or_else(invalid)?;
-    let (number, unit) = text.split_at(unit_at);
-    let number: u64 = number.parse().map_err(|_| invalid())?;
-    let (_, unit_ms) = TIME_UNITS
-        .into_iter()
-        .find(|(name, _)| *name == unit)
-        .ok_or_else(invalid)?;
-    number
-        .checked_mul(unit_ms)
-        .map(Duration::from_millis)
-        .ok_or_else(invalid)
-}
-
-/// The name of each unit, and its milliseconds.
-const TIME_UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("m", 60_000),
-    ("s", 1000),
-    ("ms", 1),
-];
-
-/// Whole milliseconds in the largest unit that is exact, as [`parse_duration`] reads them.
-pub fn format_duration(duration: Duration) -> String {
-    let ms = whole_ms(duration);
-    let (unit, unit_ms) = TIME_UNITS
-        .into_iter()
-        .find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms))
-        .unwrap_or(("ms", 1));
-    format!("{}{unit}", ms / unit_ms)
-}
-
-/// Parses a number of bytes, or a size with a unit, like `4GiB` or `500MB`.
-///
-/// # Errors
-/// The text is neither. The message says what was expected.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(bytesize::ByteSize(bytes)) => Ok(bytes),
-        Err(_) => Err(format!("expected a size like 256 or 16KiB, found {text:?}")),
-    }
-}
-
-/// A duration in whole milliseconds.
-pub fn whole_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    #[error("the M in {0:?} may mean months or minutes; write days with d, and minutes with m")]
+    MonthsOrMinutes(String),
 }
 
 /// Whether a node or a token can have this name.
@@ -500,6 +460,9 @@ impl FromStr for NodeUrl {
             _ => return Err(invalid("it must begin with http:// or https://")),
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
+        if authority.contains(['/', '?', '#']) {
+            return Err(invalid("it must have no path, query or fragment"));
+        }
         let (host, port) = match authority.rsplit_once(':') {
             // Otherwise the last colon belongs to an IPv6 address.
             Some((host, port)) if !port.ends_with(']') => (host, port),
@@ -507,7 +470,7 @@ impl FromStr for NodeUrl {
         };
 
         let bare_ipv6 = host.contains(':') && !host.starts_with('[');
-        let forbidden = |c: char| c.is_whitespace() || c.is_control() || "/?#@\\".contains(c);
+        let forbidden = |c: char| c.is_whitespace() || c.is_control() || "@\\".contains(c);
         if host.is_empty() || bare_ipv6 || host.chars().any(forbidden) {
             return Err(invalid("the host must be a name or an IP address"));
         }
@@ -606,32 +569,6 @@ mod tests {
             long.parse::<NodeUrl>(),
             Err(ValidationError::NodeUrlTooLong(70_021))
         );
-    }
-
-    #[test]
-    fn a_duration_is_a_number_with_its_unit() {
-        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_duration("2s"), Ok(Duration::from_secs(2)));
-        assert_eq!(parse_duration("1m"), Ok(Duration::from_mins(1)));
-        assert_eq!(parse_duration("24h"), Ok(Duration::from_hours(24)));
-        let wrong = [
-            "",
-            "5",
-            "s",
-            "-1s",
-            "+1s",
-            "1.5s",
-            "1 s",
-            "1w",
-            "1S",
-            "18446744073709551615m",
-        ];
-        for wrong in wrong {
-            assert_eq!(
-                parse_duration(wrong),
-                Err(ValidationError::Duration(wrong.to_owned()))
-            );
-        }
     }
 
     #[test]

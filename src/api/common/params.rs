@@ -157,6 +157,16 @@ impl Params {
             .map_err(|_| bad_parameter(name, "must be UTF-8"))
     }
 
+    /// A parameter that is one of some words, in lower case.
+    ///
+    /// # Errors
+    /// The value is not UTF-8.
+    pub(crate) fn word(&mut self, name: &str) -> Result<Option<String>, ApiError> {
+        Ok(self
+            .text(name)?
+            .map(|text| text.trim().to_ascii_lowercase()))
+    }
+
     /// The parameter `timeout`, or `default` if it is absent.
     ///
     /// # Errors

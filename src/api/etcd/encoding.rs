@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::io::Read;
 
 use axum::http::{HeaderMap, HeaderValue};
+use bitacora_types::JsonError;
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::bufread::GzDecoder;
 use serde::Serialize;
@@ -15,6 +16,7 @@ use super::proto::TxnRequest;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::GRPC_CONTENT_TYPE;
 use crate::api::common::params;
+use crate::api::service::body::json_text;
 use crate::store::ErrorCode;
 
 /// Maximum number of fields and list elements in a request. A decoded element may take a hundred
@@ -156,13 +158,16 @@ fn from_frame<T: Message>(body: &[u8]) -> Result<T, ApiError> {
 
 /// Decodes a JSON body. An empty body is the default message.
 fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
+    let text = json_text(body)?;
+    let body = text.as_bytes();
     if body.trim_ascii().is_empty() {
         return Ok(T::default());
     }
     if memchr::memchr3_iter(b',', b'[', b'{', body).count() > FIELDS_MAX {
         return Err(invalid("it has too many parts"));
     }
-    let mut json = serde_json::from_slice(body).map_err(invalid)?;
+    let mut json =
+        serde_json::from_slice(body).map_err(|error| invalid(JsonError::new(&error, body)))?;
     remove_nulls(&mut json);
     serde_json::from_value(json).map_err(|error| {
         invalid(format_args!(

@@ -12,9 +12,9 @@ use bitacora_state::command::txn::Txn;
 use bitacora_state::command::{Command, Principal};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::{Key, RaftId, ValidationError};
+use bitacora_types::{Key, RaftId, ValidationError, check_json};
 use bytes::Bytes;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::params::{self, Params};
@@ -28,7 +28,12 @@ use crate::api::common::paths::KV_PREFIX;
 use crate::api::forward::{self, Served};
 use crate::api::service::write::{self, WriteMeter};
 use crate::api::service::{body, read};
-use crate::store::{Consistency, ErrorCode, FirstAttempt, Role, Store, StoreError, WriteOptions};
+use crate::store::{
+    Consistency, ErrorCode, FirstAttempt, Role, Store, StoreError, WriteOptions, WriteOutcome,
+};
+
+/// Parsing this much JSON takes a few milliseconds at most.
+const INLINE_PARSE_MAX_BYTES: usize = 256 << 10;
 
 /// The client of a request, its deadline, and the parameters that the handler has not taken yet.
 pub(crate) struct Context {
@@ -191,6 +196,32 @@ impl FromRequest<Caller> for WriteRequest {
 }
 
 impl WriteRequest {
+    /// Parses the body: a large one on another thread, so that heartbeats do not wait for it.
+    pub(crate) async fn parse_body<T: Send + 'static>(
+        &self,
+        parse: fn(&[u8]) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        if self.body.len() <= INLINE_PARSE_MAX_BYTES {
+            return parse(&self.body);
+        }
+        let Context {
+            app,
+            budget,
+            deadline,
+            ..
+        } = &self.context;
+        let body = self.body.clone();
+        let parsing = app
+            .store
+            .run_blocking(budget, *deadline, move |_| parse(&body));
+        // Boxed: keeps the future of a small request small.
+        let parsed = Box::pin(parsing).await;
+        parsed.map_err(|_| {
+            let detail = "this node was too busy to parse the body in time; send it again";
+            ApiError::new(ErrorCode::Overloaded, detail).with_outcome(WriteOutcome::NotApplied)
+        })?
+    }
+
     /// Performs the write, with the request's `Idempotency-Key`.
     pub(crate) async fn submit(&mut self, command: Command) -> Result<Written, ApiError> {
         self.submit_with_len(command, self.body.len()).await
@@ -327,7 +358,9 @@ pub(crate) fn parse_json_object<T: DeserializeOwned>(
     shape: &str,
 ) -> Result<T, ApiError> {
     let bad_json = |detail| ApiError::new(ErrorCode::BadJson, detail);
-    serde_json::from_slice::<IgnoredAny>(body)
+    let text = body::json_text(body)?;
+    let body = text.as_bytes();
+    check_json(body)
         .map_err(|error| bad_json(format!("the body is not JSON ({error}); send {shape}")))?;
     if !body.trim_ascii_start().starts_with(b"{") {
         let detail = format!("the body is JSON, but not an object; send {shape}");

@@ -11,7 +11,6 @@ use axum::response::{IntoResponse, Response};
 use bitacora_config::LogLanguage;
 use bitacora_state::command::Command;
 use bitacora_types::{Key, Value};
-use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,6 +18,7 @@ use super::data::put;
 use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
+use crate::api::service::body::json_text;
 use crate::store::{Acks, ErrorCode, Event, Role};
 
 pub(crate) const PATHS: [&str; 2] = ["/escribir", "/replicar"];
@@ -82,7 +82,7 @@ pub(crate) async fn write(
         write.options.acks = Some(Acks::Followers(followers.into()));
     }
     write.context.may_forward = false;
-    let command = Command::put_all(parse_body(&write.body)?);
+    let command = Command::put_all(write.parse_body(parse_body).await?);
     write.submit(command).await?;
     Ok(Json(LegacySuccess {
         success: "Datos escritos y replicados exitosamente.",
@@ -94,7 +94,7 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Json<LegacySuccess>, ApiError> {
-    let command = Command::put_all(parse_body(&write.body)?);
+    let command = Command::put_all(write.parse_body(parse_body).await?);
     write.replicate(follower, command).await?;
     Ok(Json(LegacySuccess {
         success: "Datos replicados exitosamente.",
@@ -103,10 +103,11 @@ pub(crate) async fn replicate(
 
 /// Parses the fields of a JSON object. The legacy program accepts any JSON, so other JSON becomes
 /// the value of [`BODY_KEY`].
-fn parse_body(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
+fn parse_body(body: &[u8]) -> Result<Vec<(Key, Value)>, ApiError> {
     match put::parse_pairs(body) {
         Err(error) if error.code() == ErrorCode::NotAnObject => {
-            let json = serde_json::from_slice(body).map_err(|error| put::bad_json(&error))?;
+            let text = json_text(body)?;
+            let json = serde_json::from_str(&text).map_err(|error| put::bad_json(&error, &text))?;
             Ok(vec![(Key::new(BODY_KEY)?, put::parse_field_value(json)?)])
         }
         pairs => pairs,
@@ -138,7 +139,9 @@ const fn message(code: ErrorCode) -> &'static str {
     use ErrorCode as Code;
     match code {
         Code::NotFollower => "Este nodo es el líder y no puede replicarse.",
-        Code::BadJson => "El cuerpo no es JSON válido.",
+        Code::BadJson => {
+            "El cuerpo no es JSON válido: usa UTF-8, sin comentarios ni comas finales."
+        }
         Code::BadKey | Code::KeyTooLarge => "Una clave está vacía o es demasiado larga.",
         Code::BodyTooLarge | Code::ValueTooLarge => "Los datos son demasiado grandes.",
         Code::BodyTimeout => "El cuerpo no llegó a tiempo.",

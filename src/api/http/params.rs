@@ -87,7 +87,7 @@ pub(crate) const PUT: &[Param] = &[
     Param::new(
         "exact",
         ParamKind::Flag(false),
-        "Stores exactly these bytes and this content type, or none. JSON is neither kept nor checked.",
+        "Stores exactly these bytes and this content type, or none. Nothing is kept, checked or converted.",
     ),
     ACKS,
     TIMEOUT,
@@ -172,7 +172,7 @@ impl Params {
 
     /// A parameter that is `true` or `false`. A name without a value means `true`.
     pub(crate) fn flag(&mut self, name: &str, default: bool) -> Result<bool, ApiError> {
-        match self.text(name)?.as_deref() {
+        match self.word(name)?.as_deref() {
             None => Ok(default),
             Some("true" | "") => Ok(true),
             Some("false") => Ok(false),
@@ -193,7 +193,7 @@ impl Params {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };
-        match text.parse() {
+        match text.trim().parse() {
             Ok(number) if (min..=max).contains(&number) => Ok(Some(number)),
             _ => {
                 let reason = format!("must be a whole number from {min} to {max}, found {text:?}");
@@ -229,7 +229,7 @@ impl Params {
 
     /// `acks=`. `None` means a majority.
     pub(crate) fn acks(&mut self) -> Result<Option<Acks>, ApiError> {
-        match self.text("acks")?.as_deref() {
+        match self.word("acks")?.as_deref() {
             None | Some("quorum") => Ok(None),
             Some("all") => Ok(Some(Acks::All)),
             Some(number) => {
@@ -248,7 +248,7 @@ impl Params {
 
     /// The same with another default.
     pub(crate) fn consistency_or(&mut self, default: Consistency) -> Result<Consistency, ApiError> {
-        match self.text("consistency")?.as_deref() {
+        match self.word("consistency")?.as_deref() {
             None => Ok(default),
             Some("linearizable") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),

@@ -1,12 +1,13 @@
 //! Reads request bodies, with limits of size and time.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
 use bitacora_admission::Budget;
-use bitacora_types::BODY_MAX_BYTES;
+use bitacora_types::{BODY_MAX_BYTES, decode_text};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tokio::time::Instant;
@@ -73,6 +74,16 @@ pub(crate) async fn read(
         }
         result => result,
     }
+}
+
+/// The text of a body that must be JSON.
+///
+/// # Errors
+/// `bad_json` if it is not valid in its encoding.
+pub(crate) fn json_text(body: &[u8]) -> Result<Cow<'_, str>, ApiError> {
+    decode_text(body).map_err(|error| {
+        ApiError::new(ErrorCode::BadJson, format!("the body is not JSON: {error}"))
+    })
 }
 
 /// The error for a body that exceeds the configured limit. It names the options that set the limit.

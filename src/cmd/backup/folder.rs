@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use bitacora_backups::{Branch, Catalog, Error, Folder, GenerationSummary, Standing};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::output::{self, OutputFormat, format_utc, shell_quote};
+use bitacora_cli::output::{self, OutputFormat, format_utc};
 use bitacora_cli::progress::format_bytes;
 use bitacora_config::Location;
 use bitacora_tasks::StopToken;
-use bitacora_types::ClusterId;
+use bitacora_types::{ClusterId, ShellCommand};
 use serde_json::json;
 
 use crate::cmd::archive::{KeyArgs, cli_error};
@@ -73,11 +73,12 @@ impl FolderArgs {
 
     fn print_branches(&self, branches: &[Branch]) {
         let folder = self.folder.to_string();
-        let folder = shell_quote(&folder);
+        let restore = ShellCommand::new("bitacora restore").path(&folder);
+        let choose = ShellCommand::new("bitacora backup choose").path(&folder);
         for branch in branches {
             output::print_stderr(&format!(
                 "{branch}\n  \
-                 bitacora restore {folder} --head {} [--to WHEN] --data-dir DIRECTORY\n  \
+                 {restore} --head {} [--to WHEN] --data-dir DIRECTORY\n  \
                  or when the nodes start: --restore-to INDEX:{} (replace only the word INDEX)",
                 short(Some(branch.id)),
                 branch.check
@@ -96,7 +97,7 @@ impl FolderArgs {
         } else if heads != 1 {
             output::print_stderr(&format!(
                 "warning: a restore refuses a folder with {heads} heads. To settle which one counts: \
-                 bitacora backup choose {folder} --head ID"
+                 {choose} --head ID"
             ));
         }
     }

@@ -23,7 +23,7 @@ use bitacora_consensus::raft::Salvage;
 use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_tasks::StopToken;
-use bitacora_types::ClusterId;
+use bitacora_types::{ClusterId, ShellCommand};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
@@ -345,9 +345,8 @@ fn read_data_dir(args: &BackupArgs, dir: &Path) -> Result<Backup, CliError> {
     let mut salvage = args.skip_damaged.then(Salvage::default);
     let name = dir.display();
     let failed = |error: &dyn std::fmt::Display| {
-        CliError::Other(format!(
-            "cannot read {name}: {error}. `bitacora check {name}` shows more"
-        ))
+        let check = ShellCommand::new("bitacora check").path(dir.as_os_str().as_encoded_bytes());
+        CliError::Other(format!("cannot read {name}: {error}. `{check}` shows more"))
     };
     let empty = || CliError::Other(format!("{name} has no data: its node never had an entry"));
 

@@ -151,7 +151,7 @@ impl DemoCluster {
         request: &Request,
     ) -> Result<(Response, Duration), CliError> {
         let client = Client::new([&self.node(name)?.url], STEP_TIMEOUT)?;
-        print_command(&curl_command(request, &client));
+        print_command(&curl_command(request, &client)?);
         let sent_at = Instant::now();
         let response = client.send(request).await?;
         let elapsed = sent_at.elapsed();

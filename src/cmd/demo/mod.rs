@@ -14,6 +14,7 @@ use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_duration_within;
 use bitacora_cli::output;
+use bitacora_types::{ShellCommand, parse_path};
 
 use super::up::plan::{ClusterPlan, TopologyOptions};
 use super::up::supervisor::stop_signal;
@@ -42,7 +43,7 @@ pub struct DemoArgs {
     pace: Duration,
     /// Empty or new directory for the data and the logs, which are kept [default: a temporary
     /// directory that is removed at the end]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
     data_dir: Option<PathBuf>,
     /// Port of the first node; the others use the next ports [default: 5000, or the next free
     /// ports]
@@ -113,9 +114,8 @@ impl WorkDir {
     fn clean_up(&self) -> Result<(), CliError> {
         let dir = self.dir.display();
         if !self.is_temporary {
-            output::print_message(&format!(
-                "\nThe data is in {dir}; `bitacora up --data-dir {dir}` continues with it"
-            ));
+            let up = ShellCommand::new("bitacora up").option("--data-dir", dir.to_string());
+            output::print_message(&format!("\nThe data is in {dir}; `{up}` continues with it"));
             return Ok(());
         }
         match std::fs::remove_dir_all(&self.dir) {

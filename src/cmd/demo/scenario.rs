@@ -8,6 +8,7 @@ use bitacora_cli::error::CliError;
 use bitacora_cli::fault;
 use bitacora_cli::output;
 use bitacora_client::{Method, Request, RequestKind};
+use bitacora_types::ShellCommand;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -43,9 +44,8 @@ async fn start(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
         .collect::<Vec<_>>()
         .join("  ");
     print_heading("Three nodes start");
-    print_command(&format!(
-        "bitacora up --data-dir {dir} --base-port {port} -- --enable-faults"
-    ));
+    let up = ShellCommand::new("bitacora up").option("--data-dir", dir.to_string());
+    print_command(&format!("{up} --base-port {port} -- --enable-faults"));
     let (leader, elapsed) = cluster
         .wait_until("a leader of all three", cluster.started, agreed_leader)
         .await?;

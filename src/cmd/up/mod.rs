@@ -7,6 +7,7 @@ pub mod monitor;
 pub mod plan;
 pub mod supervisor;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use bitacora_cli::bench::UNOPTIMISED_NOTE;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output;
-use bitacora_cli::output::shell_quote;
 use bitacora_client::Client;
 use bitacora_config::legacy_env;
 use bitacora_os::clock::{Clock, SystemClock};
+use bitacora_types::{ShellCommand, parse_path};
 use tokio::time::MissedTickBehavior;
 
 use monitor::{ClusterView, describe_changes};
@@ -43,7 +44,7 @@ pub struct UpArgs {
     #[command(flatten)]
     topology: TopologyOptions,
     /// Directory for the data and the logs of all nodes
-    #[arg(long, value_name = "DIR", default_value = "./bitacora-data")]
+    #[arg(long, value_name = "DIR", default_value = "./bitacora-data", value_parser = parse_path)]
     data_dir: PathBuf,
     /// Arguments passed to `bitacora serve` on each node
     #[arg(last = true, value_name = "SERVE ARGUMENTS")]
@@ -57,10 +58,10 @@ pub struct UpArgs {
 /// if the nodes cannot be started, if no node is left running, or if signals cannot be received.
 pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
-    let restart_args = std::env::args_os()
-        .skip(1)
-        .map(|word| shell_quote(&word.to_string_lossy()));
-    let restart_args = restart_args.collect::<Vec<_>>().join(" ");
+    let words = std::env::args_os()
+        .skip(2)
+        .map(OsString::into_encoded_bytes);
+    let restart = words.fold(ShellCommand::new("bitacora up"), ShellCommand::arg);
     let plan =
         ClusterPlan::load(&args.data_dir, args.topology, args.serve)?.with_first_node_as_leader();
     warn_ignored_variables();
@@ -69,7 +70,7 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut cluster = LocalCluster {
         clock: SystemClock::new(),
         view: ClusterView::new(plan.nodes.iter().map(|node| node.name.as_str())),
-        restart_args,
+        restart,
         plan,
         supervisor,
     };
@@ -118,7 +119,7 @@ struct LocalCluster {
     supervisor: Supervisor,
     view: ClusterView,
     /// The arguments that start the cluster again.
-    restart_args: String,
+    restart: ShellCommand,
 }
 
 impl LocalCluster {
@@ -157,14 +158,14 @@ impl LocalCluster {
             self.print_timestamped(&line);
         }
         self.print_timestamped(&format!(
-            "stopped; `bitacora {}` starts the cluster again",
-            self.restart_args
+            "stopped; `{}` starts the cluster again",
+            self.restart
         ));
         Exit::Ok
     }
 
     fn print_timestamped(&self, text: &str) {
-        let now = output::format_time_of_day(self.clock.wall_unix_ms());
+        let now = output::format_utc(self.clock.wall_unix_ms());
         // The cluster keeps running if stdout is closed.
         output::print_message(&format!("{now}  {text}"));
     }

@@ -12,7 +12,7 @@ use bitacora_cli::error::CliError;
 use bitacora_config::legacy_env;
 use bitacora_config::options::{OPTIONS, OptionSpec};
 use bitacora_consensus::identity;
-use bitacora_os::disk::{Disk, SystemDisk, read_file, replace_file};
+use bitacora_os::disk::{Disk, SystemDisk, read_text_file, replace_file};
 use bitacora_types::NodeUrl;
 use serde::{Deserialize, Serialize};
 
@@ -256,8 +256,8 @@ fn plan_nodes(topology: Topology) -> Result<Vec<PlannedNode>, CliError> {
 
 fn load_topology(dir: &Path) -> Result<Option<Topology>, CliError> {
     let path = dir.join(TOPOLOGY_FILE);
-    let bytes = match read_file(&path) {
-        Ok(bytes) => bytes,
+    let text = match read_text_file(&path) {
+        Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
             return Err(CliError::io(
@@ -267,7 +267,7 @@ fn load_topology(dir: &Path) -> Result<Option<Topology>, CliError> {
         }
     };
     let corrupt = |error| CliError::Other(format!("{} is corrupt: {error}", path.display()));
-    serde_json::from_slice(&bytes).map(Some).map_err(corrupt)
+    serde_json::from_str(&text).map(Some).map_err(corrupt)
 }
 
 /// Whether a variable is removed from the nodes' environment: it configures a single node, is

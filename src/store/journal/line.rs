@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_os::clock::rfc3339;
 use bitacora_state::KeyChange;
-use bitacora_types::{Index, KeyEntry, Value};
+use bitacora_types::{Index, KeyEntry, Value, escape_hidden};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -59,7 +59,8 @@ impl WriteLine {
     }
 
     pub(super) fn append_to(self, text: &mut Vec<u8>) -> io::Result<()> {
-        serde_json::to_writer(&mut *text, &self)?;
+        // People follow this file in a terminal.
+        text.extend(escape_hidden(&serde_json::to_string(&self)?).bytes());
         text.push(b'\n');
         Ok(())
     }

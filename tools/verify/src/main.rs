@@ -22,10 +22,10 @@ use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::build_client;
 use bitacora_cli::{entry, output};
-use bitacora_os::disk::read_file;
 use bitacora_os::random::Random;
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::Key;
+use bitacora_types::decode_text;
 use clap::CommandFactory;
 
 use nodes::Nodes;
@@ -71,8 +71,8 @@ async fn wait_for_second_signal() -> io::Result<StopSignal> {
 fn check_saved_history(file: &Path) -> Result<Report, CliError> {
     let name = file.display();
     let failed = |error| CliError::io(format!("cannot read {name}"), error);
-    let text = String::from_utf8(read_file(file).map_err(failed)?);
-    let text = text.map_err(|_| CliError::Other(format!("{name} is not a text file")))?;
+    let bytes = fs::read(file).map_err(failed)?;
+    let text = decode_text(&bytes).map_err(|error| CliError::Other(format!("{name}: {error}")))?;
     let history = History::parse(&text)
         .map_err(|error| CliError::Other(format!("{name} is not a history: {error}")))?;
     let verdict = check_history(&history);

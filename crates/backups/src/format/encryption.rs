@@ -10,8 +10,9 @@ use std::str::FromStr;
 
 use aead_stream::{NewStream, StreamBE32, StreamPrimitive};
 use aws_lc_rs::digest::{SHA256, digest};
-use bitacora_os::disk::{Disk, OpenMode, read_exact_at};
+use bitacora_os::disk::{Disk, FileReader, OpenMode};
 use bitacora_state::command::Format;
+use bitacora_types::read_text;
 use bytes::Bytes;
 use chacha20poly1305::XChaCha20Poly1305;
 use itertools::Itertools;
@@ -29,7 +30,6 @@ const KEY_BYTES: usize = 32;
 /// STREAM takes five bytes of the cipher's nonce for its counter.
 const NONCE_BYTES: usize = 19;
 const KEY_ID_DIGITS: usize = 16;
-const KEY_FILE_MAX_BYTES: usize = 64 << 10;
 /// The line of a key file that also accepts files without encryption.
 const UNENCRYPTED: &str = "unencrypted";
 
@@ -121,12 +121,7 @@ pub(crate) struct PlainText {
 impl Keys {
     pub(crate) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
-        let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-        if length > KEY_FILE_MAX_BYTES {
-            return Err(io::Error::other("it is too large for a key file"));
-        }
-        let bytes = read_exact_at(&*file, 0, length)?;
-        String::from_utf8_lossy(&bytes)
+        read_text(FileReader::new(&*file))?
             .parse()
             .map_err(io::Error::other)
     }

@@ -7,7 +7,7 @@ use bitacora_consensus::archive::{StateCopy, has_entries_after};
 use bitacora_os::{disk, lock};
 use bitacora_state::StateView;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::{Term, TimelineId};
+use bitacora_types::{ShellCommand, Term, TimelineId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
@@ -745,8 +745,9 @@ fn describe_conflict(catalog: &Catalog, heads: &[TimelineId], own: TimelineId) -
         }
         None => String::new(),
     };
+    let choose = ShellCommand::new("bitacora backup choose").path(dir.to_string());
     Some(format!(
-        "{problem}{cause}. If this cluster has the right data, run `bitacora backup choose {dir} --head {own}`"
+        "{problem}{cause}. If this cluster has the right data, run `{choose} --head {own}`"
     ))
 }
 

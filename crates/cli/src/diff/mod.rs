@@ -10,7 +10,7 @@ use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::{DiffOp, group_diff_ops};
 use tokio::time::Instant;
 
-use self::json::{FieldChange, changed_fields};
+use self::json::{FieldChange, FieldChanges, changed_fields};
 use crate::kv::{format_key, format_value};
 use crate::output::{count, escape, escape_and_truncate};
 
@@ -75,7 +75,7 @@ fn format_value_change(change: &KeyChange) -> String {
         return format!("{key} = {} (was {was})", format_value(item, CHARS_SHOWN));
     };
     let fields = changed_fields(old, new);
-    if !fields.is_empty() {
+    if fields.count > 0 {
         return format!("{key}: {}", summarize_fields(&fields));
     }
     if let (Some(old_bytes), Some(new_bytes)) = (prev.value_bytes, item.value_bytes) {
@@ -125,18 +125,19 @@ fn summarize_lines(old: &str, new: &str) -> Option<String> {
     })
 }
 
-fn summarize_fields(fields: &[FieldChange<'_>]) -> String {
+fn summarize_fields(fields: &FieldChanges<'_>) -> String {
     let summarize = |field: &FieldChange<'_>| {
         let [old, new] = excerpts(field.old.unwrap_or(NONE), field.new.unwrap_or(NONE));
         format!("{}: {old} → {new}", escape(&field.path))
     };
     let shown = fields
+        .first
         .iter()
         .take(FIELDS_SHOWN)
         .map(summarize)
         .collect::<Vec<_>>()
         .join("; ");
-    match fields.len().saturating_sub(FIELDS_SHOWN) {
+    match fields.count.saturating_sub(FIELDS_SHOWN) {
         0 => shown,
         more => format!("{shown}; and {more} more"),
     }
@@ -215,7 +216,7 @@ fn diff_values(old: &Item, new: &Item) -> Vec<String> {
 
 fn diff_texts(old: &str, new: &str) -> Vec<String> {
     let fields = changed_fields(old, new);
-    if fields.is_empty() {
+    if fields.count == 0 {
         return diff_lines(old, new);
     }
     let line = |FieldChange { path, old, new }| {
@@ -225,7 +226,9 @@ fn diff_texts(old: &str, new: &str) -> Vec<String> {
             new.unwrap_or(NONE)
         ))
     };
-    fields.into_iter().map(line).collect()
+    let more = fields.count - fields.first.len();
+    let omitted = (more > 0).then(|| format!("@@ and {}", count(more, "more field")));
+    fields.first.into_iter().map(line).chain(omitted).collect()
 }
 
 fn diff_lines(old: &str, new: &str) -> Vec<String> {
@@ -316,6 +319,13 @@ mod tests {
             format_diff(&[change(r#"{"a":1}"#, "{}")]),
             "--- k\n+++ k\n~a: 1 → (none)"
         );
+    }
+
+    #[test]
+    fn a_diff_does_not_repeat_a_long_name_for_each_element() {
+        let [old, new] = [0, 1].map(|n| json!({"n".repeat(100_000): vec![n; 10_005]}).to_string());
+        let diff = format_diff(&[change(&old, &new)]);
+        assert!(diff.len() < 2_000_000 && diff.ends_with("@@ and 5 more fields"));
     }
 
     #[test]

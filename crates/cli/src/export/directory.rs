@@ -7,18 +7,19 @@
 //! - A file is replaced by a rename, so readers see the old content or the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Metadata, Permissions, TryLockError};
+use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use bitacora_types::VALUE_MAX_BYTES;
+use bitacora_os::file_access::copy_access;
+use bitacora_types::{VALUE_MAX_BYTES, decode_stream};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(super) const MANIFEST_NAME: &str = ".bitacora-export.json";
+pub(crate) const MANIFEST_NAME: &str = ".bitacora-export.json";
 /// No key can have this name, because it is hidden.
 const TEMPORARY_NAME: &str = ".bitacora-export.tmp";
 const NAME_MAX_BYTES: usize = 255;
@@ -26,11 +27,10 @@ const NAME_MAX_BYTES: usize = 255;
 const FILE_MODE: Mode = Mode::from_raw_mode(0o666);
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o777);
 const OWNER_ONLY_MODE: Mode = Mode::from_raw_mode(0o600);
-const PERMISSION_BITS: u32 = 0o777;
 
 /// What the exports to a directory have written (`docs/internals/formats.md`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(crate) struct Manifest {
     pub prefix: String,
     /// Empty before the first export.
     pub history_id: String,
@@ -38,16 +38,27 @@ pub(super) struct Manifest {
     #[serde(rename = "command_pending")]
     pub is_command_pending: bool,
     pub files: BTreeSet<RelativePath>,
+    /// The types that the extensions do not name, for an import of these files. Empty: no type.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub content_types: BTreeMap<RelativePath, String>,
     /// Files that are being created or deleted, with the hash of their content.
     pending_files: BTreeMap<RelativePath, String>,
     /// Those that an export has created, or is about to.
     directories: BTreeSet<RelativePath>,
 }
 
+impl Manifest {
+    pub(crate) fn read(file: File) -> io::Result<Self> {
+        Ok(serde_json::from_reader(decode_stream(io::BufReader::new(
+            file,
+        )))?)
+    }
+}
+
 /// A path below the directory. None of its names is empty or hidden.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct RelativePath(String);
+pub(crate) struct RelativePath(String);
 
 impl TryFrom<String> for RelativePath {
     type Error = &'static str;
@@ -69,7 +80,7 @@ impl TryFrom<String> for RelativePath {
 }
 
 impl RelativePath {
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
@@ -111,7 +122,7 @@ impl Directory {
             TryLockError::Error(error) => error,
         })?;
         let manifest = match open_file(&root, MANIFEST_NAME) {
-            Ok(file) => serde_json::from_reader(io::BufReader::new(file)).map_err(|error| {
+            Ok(file) => Manifest::read(file).map_err(|error| {
                 io::Error::other(format!(
                     "{MANIFEST_NAME} is invalid ({error}); use an empty directory"
                 ))
@@ -287,10 +298,10 @@ fn open_file(parent: &File, name: &str) -> Result<File, Errno> {
     openat(parent, name, flags, Mode::empty()).map(File::from)
 }
 
-/// Writes a file atomically and durably. It keeps the mode and the owner of the old one.
+/// Writes a file atomically and durably. Whoever could use the old one can use the new one.
 fn replace_file(parent: &File, name: &str, bytes: &[u8]) -> io::Result<()> {
     let old = match open_file(parent, name) {
-        Ok(file) => Some(file.metadata()?),
+        Ok(file) => Some(file),
         Err(Errno::NOENT) => None,
         Err(error) => return Err(error.into()),
     };
@@ -304,22 +315,15 @@ fn replace_file(parent: &File, name: &str, bytes: &[u8]) -> io::Result<()> {
     parent.sync_all()
 }
 
-fn write_temporary(parent: &File, bytes: &[u8], old: Option<&Metadata>) -> io::Result<()> {
+fn write_temporary(parent: &File, bytes: &[u8], old: Option<&File>) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     // Until it has the old mode, nobody may open it whom that mode keeps out.
     let mode = old.map_or(FILE_MODE, |_| OWNER_ONLY_MODE);
     let mut file = File::from(openat(parent, TEMPORARY_NAME, flags, mode)?);
     if let Some(old) = old {
-        let new = file.metadata()?;
-        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid())).map_err(|error| {
-                io::Error::other(format!(
-                    "this user cannot keep its owner and its group ({error}); change them, or \
-                     delete the file"
-                ))
-            })?;
-        }
-        file.set_permissions(Permissions::from_mode(old.mode() & PERMISSION_BITS))?;
+        copy_access(old, &file).map_err(|error| {
+            io::Error::other(format!("{error}; change that, or delete the file"))
+        })?;
     }
     file.write_all(bytes)?;
     file.sync_all()

@@ -11,14 +11,18 @@ use std::time::Duration;
 use bitacora_api_types::WatchEvent;
 use bitacora_client::tools::ResumableStream;
 use bitacora_client::{Client, Method, Request};
+use bitacora_types::Syntax;
 use serde_json::json;
-use tokio::process::Command;
 
+use super::command::Runner;
 use super::directory::{Directory, Found, MANIFEST_NAME, RelativePath};
+use super::outage::Outage;
 use super::{ExportArgs, KeyLine, KeyReader};
+use crate::credentials::resolve_urls_and_credentials;
 use crate::error::CliError;
-use crate::exit::Exit;
+use crate::exit::{Exit, run_until_signal};
 use crate::kv::format_key;
+use crate::options::connect;
 use crate::output::{self, OutputFormat, escape};
 use crate::spool::{Offset, Spool};
 
@@ -33,6 +37,8 @@ struct Snapshot {
     history_id: String,
     lines: Spool<KeyLine>,
     offsets: BTreeMap<RelativePath, Offset>,
+    /// As in the manifest.
+    content_types: BTreeMap<RelativePath, String>,
     /// The keys that cannot be files, as they are shown, and why.
     skipped: BTreeMap<String, &'static str>,
 }
@@ -66,7 +72,10 @@ struct Exporter<'a> {
     prefix: &'a str,
     path: &'a Path,
     client: Client,
+    /// The nodes at the start. A later login for other nodes has no credentials for these.
+    named_urls: Vec<String>,
     directory: Directory,
+    runner: Runner,
     /// The skipped keys of the last round, which need no second report. `None` before the first.
     reported: Option<BTreeMap<String, &'static str>>,
 }
@@ -92,44 +101,88 @@ pub(super) async fn export(args: &ExportArgs, prefix: &str, path: &Path) -> Resu
         args,
         prefix,
         path,
+        named_urls: client.urls().to_vec(),
         client,
         directory,
+        runner: Runner::default(),
         reported: None,
     };
-    if args.follow {
-        return exporter.follow().await;
-    }
-    match exporter.read_keys().await {
-        Ok(mut snapshot) => exporter.apply(&mut snapshot).await,
-        Err(ReadFailure::Unavailable(error) | ReadFailure::Fatal(error)) => Err(error),
-    }
+    let result = if args.follow {
+        run_until_signal(exporter.follow()).await
+    } else {
+        run_until_signal(exporter.export_once()).await
+    };
+    exporter.runner.stop().await;
+    result
 }
 
 impl Exporter<'_> {
+    async fn export_once(&mut self) -> Result<Exit, CliError> {
+        let mut snapshot = match self.read_keys().await {
+            Ok(snapshot) => snapshot,
+            Err(ReadFailure::Unavailable(error) | ReadFailure::Fatal(error)) => return Err(error),
+        };
+        self.check_not_emptied(&snapshot)?;
+        self.apply(&mut snapshot).await
+    }
+
     async fn follow(&mut self) -> Result<Exit, CliError> {
-        let mut last_failure = None;
+        let mut outage = Outage::default();
         loop {
-            match self.read_keys().await {
+            let read = match self.reload_credentials() {
+                Ok(()) => self.read_keys().await,
+                // A file may be missing or incomplete for a moment, while it is replaced.
+                Err(error) => Err(ReadFailure::Unavailable(error.into())),
+            };
+            match read {
                 Ok(mut snapshot) => {
-                    if last_failure.take().is_some() {
-                        self.reported = None;
+                    if let Err(error) = self.check_not_emptied(&snapshot) {
+                        outage.report(&error);
+                    } else {
+                        if outage.end() {
+                            self.reported = None;
+                        }
+                        self.apply(&mut snapshot).await?;
                     }
-                    self.apply(&mut snapshot).await?;
                     self.wait_for_change(snapshot.index, snapshot.history_id)
                         .await;
                 }
                 Err(ReadFailure::Fatal(error)) => return Err(error),
                 Err(ReadFailure::Unavailable(error)) => {
-                    let kind = std::mem::discriminant(&error);
-                    if last_failure.replace(kind) != Some(kind) {
-                        output::print_stderr(&format!(
-                            "bitacora: the files stay as they are, and may become stale: {error}"
-                        ));
-                    }
+                    outage.report(&error);
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
+    }
+
+    /// Takes the token and the CA that a new command would use, because both are rotated.
+    fn reload_credentials(&mut self) -> Result<(), bitacora_client::Error> {
+        let args = &self.args.client;
+        let (_, credentials) = resolve_urls_and_credentials(&self.named_urls)?;
+        // A file is empty while it is rewritten, and a pipe after it has been read once.
+        let is_complete = [&credentials.token, &credentials.ca]
+            .into_iter()
+            .flatten()
+            .all(|text| !text.trim().is_empty());
+        if is_complete && credentials != *self.client.credentials() {
+            self.client = connect((self.client.urls().to_vec(), credentials), args.timeout)?;
+        }
+        Ok(())
+    }
+
+    /// An empty prefix is more often a mistake than a wish to reload a program without its files.
+    fn check_not_emptied(&self, snapshot: &Snapshot) -> Result<(), CliError> {
+        let files = self.directory.manifest.files.len();
+        if files == 0 || !snapshot.offsets.is_empty() || self.args.allow_empty {
+            return Ok(());
+        }
+        Err(CliError::Other(format!(
+            "no key with the prefix {:?} is left to export, so no file was deleted. --allow-empty \
+             would delete {}",
+            self.prefix,
+            output::count(files, "file")
+        )))
     }
 
     /// Also returns if the watch fails. The next round then reports the reason, if it persists.
@@ -152,15 +205,19 @@ impl Exporter<'_> {
         let mut reader = KeyReader::new(&self.client, vec![list], self.args.at.clone());
         let mut lines = Spool::new();
         let mut offsets = BTreeMap::new();
+        let mut content_types = BTreeMap::new();
         let mut skipped = BTreeMap::new();
         while let Some(line) = reader.next().await.map_err(classify)? {
             match self.path_of(&line) {
                 Ok(path) => {
+                    let content_type = line.content_type.as_deref().unwrap_or_default();
+                    if content_type != Syntax::content_type_of_name(path.as_str()) {
+                        content_types.insert(path.clone(), content_type.to_owned());
+                    }
                     offsets.insert(path, lines.push(&line).map_err(ReadFailure::Fatal)?);
                 }
                 Err(reason) => {
-                    let entry = line.decode().map_err(CliError::Other);
-                    skipped.insert(format_key(&entry.map_err(ReadFailure::Fatal)?.item), reason);
+                    skipped.insert(format_key(&line.into_item()), reason);
                 }
             }
         }
@@ -170,6 +227,7 @@ impl Exporter<'_> {
             history_id: history_id.map_err(ReadFailure::Unavailable)?,
             lines,
             offsets,
+            content_types,
             skipped,
         })
     }
@@ -217,6 +275,11 @@ impl Exporter<'_> {
                 .resolve_pending()
                 .and_then(|()| self.directory.save_manifest());
         })?;
+        let manifest = &mut self.directory.manifest;
+        manifest.content_types = std::mem::take(&mut snapshot.content_types);
+        manifest
+            .content_types
+            .retain(|path, _| manifest.files.contains(path));
         self.save_manifest()?;
         self.report(snapshot, &counts);
 
@@ -394,11 +457,7 @@ impl Exporter<'_> {
         if !self.directory.manifest.is_command_pending {
             return Ok(Exit::Ok);
         }
-        let status = Command::new(program)
-            .args(arguments)
-            .kill_on_drop(true)
-            .status()
-            .await;
+        let status = self.runner.run(program, arguments, self.args.follow).await;
         let status =
             status.map_err(|error| CliError::io(format!("cannot run {program}"), error))?;
         if !status.success() {

@@ -1,7 +1,9 @@
 //! `bitacora export`, and the format of an export, which `docs/internals/formats.md` describes.
 
+mod command;
 mod directory;
 mod files;
+mod outage;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,11 +15,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api_types::{ErrorCode, Item, PAGE_MAX, Page};
 use bitacora_client::{Client, Error, Method, Request};
-use bitacora_types::{Key, LeaseId, Value, format_duration};
+use bitacora_types::{Key, LeaseId, Value, format_duration, parse_path};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::directory::{MANIFEST_NAME, Manifest};
 use super::error::CliError;
-use super::exit::Exit;
+use super::exit::{Exit, run_until_signal};
 use super::kv::{AT_HELP, format_key};
 use super::options::{ClientArgs, PrefixArgs};
 use super::output;
@@ -40,8 +43,11 @@ pub struct ExportArgs {
     at: Option<String>,
     /// Write each key to a file in this directory, and delete the files of deleted keys. Files that
     /// it has not written stay as they are. The prefix must end with a slash
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long, value_name = "DIRECTORY", value_parser = parse_path)]
     dir: Option<PathBuf>,
+    /// If no key has the prefix, delete all exported files. Without this, they stay
+    #[arg(long, requires = "dir")]
+    allow_empty: bool,
     /// Keep the files current, until Ctrl-C
     #[arg(long, short, requires = "dir", conflicts_with = "at")]
     follow: bool,
@@ -168,7 +174,7 @@ impl KeyLine {
         let bytes = decode_field("value", self.value.clone(), self.value_base64.clone())?;
         let value =
             Value::with_content_type(bytes, self.content_type.as_deref().unwrap_or_default())?;
-        let expiry = match (self.lease, self.ttl_ms) {
+        let expiry = match (&self.lease, self.ttl_ms) {
             (None, None) => Expiry::Never,
             (Some(_), Some(ttl_ms)) if self.is_implicit => Expiry::Ttl { ttl_ms },
             (Some(id), Some(ttl_ms)) => Expiry::Lease {
@@ -177,7 +183,17 @@ impl KeyLine {
             },
             _ => return Err("expected both lease and ttl_ms, or neither".to_owned()),
         };
-        let item = Item {
+        Ok(Entry {
+            key,
+            value,
+            expiry,
+            item: self.into_item(),
+        })
+    }
+
+    /// The form from which the key and the value are displayed.
+    pub(super) fn into_item(self) -> Item {
+        Item {
             key: self.key.unwrap_or_default(),
             key_base64: self.key_base64,
             value: self.value,
@@ -185,13 +201,7 @@ impl KeyLine {
             content_type: self.content_type,
             modify_index: self.modify_index,
             ..Item::default()
-        };
-        Ok(Entry {
-            key,
-            value,
-            expiry,
-            item,
-        })
+        }
     }
 }
 
@@ -408,6 +418,10 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     if let Some(path) = &args.dir {
         return files::export(&args, &prefix, path).await;
     }
+    run_until_signal(print_export(args, prefix)).await
+}
+
+async fn print_export(args: ExportArgs, prefix: String) -> Result<Exit, CliError> {
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
     let list = list.timeout(args.client.timeout);
     let first_page = list.clone().query("at", args.at.as_ref());

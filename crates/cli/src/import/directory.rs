@@ -1,27 +1,30 @@
 //! Reads the files of a directory as keys.
 //!
 //! # Invariants
-//! - No file outside of the directory is read, also not through a link.
 //! - Each entry becomes a key, is excluded, is named as skipped, or is an error.
+//! - The keys are the directory at one moment: all is read twice, and must not have changed.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_types::{Key, VALUE_MAX_BYTES};
+use bitacora_types::{Key, Syntax, VALUE_FILE_MAX_BYTES, Value, read_bytes};
+use rustix::fs::{Mode, OFlags};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::Source;
+use super::walk::{Entries, Found, walk};
 use crate::error::CliError;
-use crate::export::KeyLine;
+use crate::export::{KeyLine, MANIFEST_NAME, Manifest};
 use crate::output::{self, escape};
 use crate::reconcile::Filter;
 use crate::spool::Spool;
-use crate::syntax::Syntax;
+use crate::syntax;
 
 /// What to do with a file that does not parse as the format of its extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,18 +49,26 @@ impl SkippedKeys {
 /// Reads all files, and names those that it skips.
 ///
 /// # Errors
-/// A file or a directory is unreadable, too large or invalid. Each one has been named by then.
+/// A file or a directory is unreadable, too large or invalid, and has been named by then. Or the
+/// directory exceeds a limit, or has changed meanwhile.
 pub(super) fn read(
     directory: &Path,
     prefix: &str,
     filter: &Filter,
     invalid_syntax: InvalidSyntax,
 ) -> Result<Source, CliError> {
+    let name = directory.display();
     let root = fs::canonicalize(directory)
-        .map_err(|error| CliError::io(format!("cannot read {}", directory.display()), error))?;
+        .map_err(|error| CliError::io(format!("cannot read {name}"), error))?;
+    let list = || {
+        walk(&root, prefix, filter).map_err(|reason| {
+            CliError::Other(format!(
+                "{name} is too large: {reason}. Nothing was imported. --exclude leaves a part out"
+            ))
+        })
+    };
     let mut reader = Reader {
-        root: &root,
-        filter,
+        directory,
         invalid_syntax,
         source: Source {
             prefix: prefix.to_owned(),
@@ -66,180 +77,184 @@ pub(super) fn read(
             lines: Spool::new(),
             offsets: BTreeMap::new(),
             skipped: SkippedKeys::default(),
+            skipped_files: 0,
         },
-        ancestors: Vec::new(),
+        exported_types: BTreeMap::new(),
+        versions: Vec::new(),
         errors: 0,
     };
-    reader.visit_directory(directory, root.clone(), prefix)?;
-    if reader.errors == 0 {
-        return Ok(reader.source);
+    let entries = list()?;
+    reader.read_manifests(&root, &entries);
+    for (key, found) in &entries {
+        reader.add(key, found)?;
     }
-    Err(CliError::Other(format!(
-        "{} cannot be imported, so nothing was. --exclude leaves a key out, and --no-check accepts \
-         a template",
-        output::count(reader.errors, "file")
-    )))
+    if reader.errors > 0 {
+        return Err(CliError::Other(format!(
+            "{} cannot be imported, so nothing was. --exclude leaves a key out, and --no-check accepts \
+             a template",
+            output::count(reader.errors, "file")
+        )));
+    }
+
+    let is_unchanged =
+        |(path, version): &(&Path, Version)| read_file(path).is_ok_and(|(_, now)| now == *version);
+    let is_visible =
+        |(_, found): &(&Vec<u8>, &Found)| !matches!(found, Found::Hidden | Found::Excluded);
+    if list()?
+        .iter()
+        .filter(is_visible)
+        .ne(entries.iter().filter(is_visible))
+        || !reader.versions.iter().all(is_unchanged)
+    {
+        return Err(CliError::Other(format!(
+            "{name} has changed while it was read, so nothing was imported. Repeat the import"
+        )));
+    }
+    Ok(reader.source)
+}
+
+/// What changes when a file is written. The time alone is too coarse.
+#[derive(PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    /// Seconds and nanoseconds.
+    changed_at: (i64, i64),
+    hash: u128,
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    // A link or a named pipe may have taken its place since the listing.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+fn read_file(path: &Path) -> io::Result<(Vec<u8>, Version)> {
+    let file = open(path)?;
+    let metadata = file.metadata()?;
+    let bytes = read_bytes(file, VALUE_FILE_MAX_BYTES)?;
+    let version = Version {
+        inode: metadata.ino(),
+        changed_at: (metadata.ctime(), metadata.ctime_nsec()),
+        hash: xxh3_128(&bytes),
+    };
+    Ok((bytes, version))
 }
 
 struct Reader<'a> {
-    /// The directory, without links in its path.
-    root: &'a Path,
-    filter: &'a Filter,
+    /// As the user has named it.
+    directory: &'a Path,
     invalid_syntax: InvalidSyntax,
     source: Source,
-    /// The directories that are being read, without links in their paths.
-    ancestors: Vec<PathBuf>,
+    /// The content types that an export has recorded, by key.
+    exported_types: BTreeMap<String, String>,
+    versions: Vec<(&'a Path, Version)>,
     errors: usize,
 }
 
-/// What an entry of a directory is, after its links have been followed.
-enum Target {
-    File(PathBuf),
-    Directory(PathBuf),
-    /// With the reason.
-    Skipped(&'static str),
-}
-
-impl Reader<'_> {
-    /// `path` is for messages, and `real_path` has no links.
-    fn visit_directory(
-        &mut self,
-        path: &Path,
-        real_path: PathBuf,
-        prefix: &str,
-    ) -> Result<(), CliError> {
-        let names = fs::read_dir(&real_path).and_then(|entries| {
-            let names = entries.map(|entry| Ok(entry?.file_name()));
-            names.collect::<io::Result<BTreeSet<_>>>()
+impl<'a> Reader<'a> {
+    /// Reads those in the directory, and that of an export of which the directory is a part.
+    fn read_manifests(&mut self, root: &Path, entries: &Entries) {
+        let prefix = self.source.prefix.clone();
+        let outer = root.ancestors().skip(1).find_map(|parent| {
+            let manifest = open(&parent.join(MANIFEST_NAME)).and_then(Manifest::read);
+            Some((manifest.ok()?, root.strip_prefix(parent).ok()?))
         });
-        let names = match names {
-            Ok(names) => names,
-            Err(error) => {
-                self.report_error(path, &error.to_string());
+        if let Some((manifest, part)) = outer {
+            self.add_types(manifest, &format!("{}/", part.display()), &prefix);
+        }
+        for (key, found) in entries {
+            let Found::Manifest(path) = found else {
+                continue;
+            };
+            let name = String::from_utf8_lossy(key);
+            let prefix = name.strip_suffix(MANIFEST_NAME).unwrap_or_default();
+            match open(path).and_then(Manifest::read) {
+                Ok(manifest) => self.add_types(manifest, "", prefix),
+                Err(error) => self.report_error(key, &error.to_string()),
+            }
+        }
+    }
+
+    /// The files of the manifest whose paths begin with `part` become the keys with `prefix`.
+    fn add_types(&mut self, manifest: Manifest, part: &str, prefix: &str) {
+        for (path, content_type) in manifest.content_types {
+            if let Some(name) = path.as_str().strip_prefix(part) {
+                self.exported_types
+                    .insert(format!("{prefix}{name}"), content_type);
+            }
+        }
+    }
+
+    fn add(&mut self, key: &[u8], found: &'a Found) -> Result<(), CliError> {
+        match found {
+            Found::File(path) => {
+                match self.read_line(path, &String::from_utf8_lossy(key)) {
+                    Ok((key, line)) => {
+                        let offset = self.source.lines.push(&line)?;
+                        self.source.offsets.insert(key, offset);
+                    }
+                    Err(reason) => self.report_error(key, &reason),
+                }
                 return Ok(());
             }
-        };
-        self.ancestors.push(real_path);
-        for name in names {
-            let path = path.join(&name);
-            if let Some(name) = name.to_str() {
-                self.visit(&path, name, &format!("{prefix}{name}"))?;
-            } else {
-                let key = [prefix.as_bytes(), name.as_bytes()].concat();
-                self.skip(&path, key, "its name is not UTF-8");
+            Found::Manifest(_) | Found::Excluded => {}
+            Found::Hidden => self.print(key, "skipped, because it is hidden"),
+            Found::Skipped(reason) => {
+                self.source.skipped_files += 1;
+                self.print(key, &format!("skipped, because {reason}"));
             }
+            Found::Unreadable(reason) => self.report_error(key, reason),
         }
-        self.ancestors.pop();
+        self.source.skipped.0.insert(key.into());
         Ok(())
     }
 
-    fn visit(&mut self, path: &Path, name: &str, key: &str) -> Result<(), CliError> {
-        match self.resolve(name) {
-            Ok(Target::Directory(real_path)) => {
-                let prefix = format!("{key}/");
-                if !self.filter.excludes_all_below(&prefix) {
-                    self.visit_directory(path, real_path, &prefix)?;
-                }
-            }
-            _ if !self.filter.selects(key.as_bytes()) => {
-                // It may be a link to a directory, whose keys the pattern does not match.
-                self.source.skipped.0.insert(key.into());
-            }
-            Ok(Target::File(real_path)) => match self.read_file(&real_path, key) {
-                Ok((key, line)) => {
-                    let offset = self.source.lines.push(&line)?;
-                    self.source.offsets.insert(key, offset);
-                }
-                Err(reason) => self.report_error(path, &reason),
-            },
-            Ok(Target::Skipped(reason)) => self.skip(path, key.into(), reason),
-            Err(error) => self.report_error(path, &error.to_string()),
-        }
-        Ok(())
-    }
-
-    /// Finds out what an entry of the innermost directory is.
-    fn resolve(&self, name: &str) -> io::Result<Target> {
-        if name.starts_with('.') {
-            return Ok(Target::Skipped("it is hidden"));
-        }
-        let parent = self.ancestors.last().map_or(self.root, PathBuf::as_path);
-        let path = parent.join(name);
-        let real_path = match fs::canonicalize(&path) {
-            Ok(real_path) => real_path,
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
-            Err(_) if path.is_symlink() => return Ok(Target::Skipped("it is a broken link")),
-            Err(error) => return Err(error),
-        };
-        if !real_path.starts_with(self.root) {
-            return Ok(Target::Skipped("it links to outside of the directory"));
-        }
-        // The links of a mounted ConfigMap lead through `..data`.
-        let is_hidden =
-            |name: &OsStr| name.as_bytes().starts_with(b".") && !name.as_bytes().starts_with(b"..");
-        if real_path
-            .iter()
-            .skip(self.root.iter().count())
-            .any(is_hidden)
-        {
-            return Ok(Target::Skipped("it links to a hidden path"));
-        }
-        if self.ancestors.contains(&real_path) {
-            return Ok(Target::Skipped("it links to a directory that contains it"));
-        }
-        let metadata = fs::metadata(&real_path)?;
-        Ok(if metadata.is_dir() {
-            Target::Directory(real_path)
-        } else if metadata.is_file() {
-            Target::File(real_path)
-        } else {
-            Target::Skipped("it is not a regular file")
-        })
-    }
-
-    fn read_file(&self, path: &Path, key: &str) -> Result<(Key, KeyLine), String> {
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| {
-                file.take(VALUE_MAX_BYTES as u64 + 1)
-                    .read_to_end(&mut bytes)
-            })
-            .map_err(|error| error.to_string())?;
-        if bytes.len() > VALUE_MAX_BYTES {
-            return Err(format!("a value has at most {VALUE_MAX_BYTES} bytes"));
-        }
+    fn read_line(&mut self, path: &'a Path, key: &str) -> Result<(Key, KeyLine), String> {
+        let (bytes, version) = read_file(path).map_err(|error| error.to_string())?;
+        self.versions.push((path, version));
+        let (bytes, content_type) = self.to_store(key, &bytes)?;
+        Value::with_content_type(&bytes, content_type)?;
         let mut line = KeyLine {
             key: Some(key.to_owned()),
-            content_type: self.content_type(key, &bytes)?.map(str::to_owned),
+            content_type: (!content_type.is_empty()).then(|| content_type.to_owned()),
             ..KeyLine::default()
         };
-        match String::from_utf8(bytes) {
+        match String::from_utf8(bytes.into_owned()) {
             Ok(text) => line.value = Some(text),
             Err(error) => line.value_base64 = Some(BASE64.encode(error.as_bytes())),
         }
         Ok((Key::new(key)?, line))
     }
 
-    fn content_type(&self, key: &str, bytes: &[u8]) -> Result<Option<&'static str>, String> {
-        let Some(syntax) = Syntax::from_name(key) else {
-            return Ok(None);
+    /// The value of a file, and its content type, which may be empty.
+    fn to_store<'b>(&self, key: &str, bytes: &'b [u8]) -> Result<(Cow<'b, [u8]>, &str), String> {
+        let exported = self.exported_types.get(key).map(String::as_str);
+        let content_type = exported.unwrap_or_else(|| Syntax::content_type_of_name(key));
+        // A file whose key had no type is checked by its extension, and stays as it is.
+        let syntax = match content_type {
+            "" => Syntax::from_name(key),
+            named => Syntax::from_content_type(named),
         };
-        match syntax.check(bytes) {
-            Ok(()) => Ok(Some(syntax.content_type())),
-            Err(_) if self.invalid_syntax == InvalidSyntax::StoreUntyped => Ok(None),
+        let Some(syntax) = syntax else {
+            return Ok((bytes.into(), content_type));
+        };
+        match syntax::check(syntax, bytes) {
+            Ok(_) if content_type.is_empty() => Ok((bytes.into(), "")),
+            Ok(clean) => Ok((clean, content_type)),
+            Err(_) if self.invalid_syntax == InvalidSyntax::StoreUntyped => Ok((bytes.into(), "")),
             Err(reason) => Err(reason),
         }
     }
 
-    fn skip(&mut self, path: &Path, key: Vec<u8>, reason: &str) {
-        self.source.skipped.0.insert(key);
-        let path = escape(&path.to_string_lossy());
-        output::print_stderr_verbatim(&format!("{path}: skipped, because {reason}"));
+    fn report_error(&mut self, key: &[u8], reason: &str) {
+        self.errors += 1;
+        self.print(key, reason);
     }
 
-    fn report_error(&mut self, path: &Path, reason: &str) {
-        self.errors += 1;
-        let path = escape(&path.to_string_lossy());
-        output::print_stderr_verbatim(&format!("{path}: {reason}"));
+    /// Prints a line about the file of a key.
+    fn print(&self, key: &[u8], text: &str) {
+        let name = key.get(self.source.prefix.len()..).unwrap_or_default();
+        let path = self.directory.join(&*String::from_utf8_lossy(name));
+        output::print_stderr_verbatim(&format!("{}: {text}", escape(&path.to_string_lossy())));
     }
 }

@@ -4,11 +4,11 @@
 //! pipeline deletes nothing.
 
 mod directory;
+mod export_file;
+mod walk;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use bitacora_client::{Client, Method, Request};
@@ -18,10 +18,9 @@ use globset::Glob;
 use self::directory::{InvalidSyntax, SkippedKeys};
 use super::error::CliError;
 use super::exit::Exit;
-use super::export::{END_LINE, FORMAT, Header, KeyLine, KeyReader, VERSION};
+use super::export::{KeyLine, KeyReader};
 use super::options::{ClientArgs, MessageArgs};
 use super::output;
-use super::progress::Progress;
 use super::reconcile::{
     BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, UntypedValues,
     Writer, parse_glob,
@@ -85,6 +84,8 @@ struct Source {
     /// Where each key is in `lines`. People edit exports, so the lines may be in any order.
     offsets: BTreeMap<Key, Offset>,
     skipped: SkippedKeys,
+    /// How many files are skipped, although they are neither hidden nor excluded.
+    skipped_files: usize,
 }
 
 /// Imports a directory or an export.
@@ -104,7 +105,9 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     }
 
     let client = args.message.add_to_client(args.client.client()?);
+    let skipped_files = source.skipped_files;
     let mut plan = args.compare(&client, source, filter.clone()).await?;
+    plan.summary.skipped_files = skipped_files;
     filter.warn_of_unused_excludes();
     if args.is_directory() && !plan.is_atomic() {
         output::print_stderr(BATCHES_WARNING);
@@ -118,6 +121,12 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     summary.print_lease_advice(&args.client);
     if summary.skipped > 0 {
         output::print_stderr("bitacora: --include-leased would also import the skipped keys");
+    }
+    if skipped_files > 0 {
+        output::print_stderr(&format!(
+            "bitacora: {} could not be compared with the keys. --exclude leaves a key out on purpose",
+            output::count(skipped_files, "skipped file")
+        ));
     }
     Ok(match summary.exit() {
         Exit::Ok if args.exit_code && plan.len() > 0 => Exit::Drift,
@@ -141,7 +150,7 @@ impl ImportArgs {
             None if self.path.is_dir() => Err(CliError::Usage(format!(
                 "{name} is a directory, so its keys need a --prefix, like config/"
             ))),
-            None => read_export(&self.path),
+            None => export_file::read(&self.path),
             Some(_) if self.path.is_file() || self.path.as_os_str() == "-" => {
                 Err(CliError::Usage(format!(
                     "--prefix is for a directory, and {name} is none. An export has its own prefix, \
@@ -178,18 +187,19 @@ impl ImportArgs {
     /// Writes a directory in one transaction if it fits, and all else in batches. Prints the result.
     async fn write(&self, client: &Client, plan: &mut Plan) -> Result<Summary, CliError> {
         let mut writer = Writer::new(client, self.client.timeout, plan);
-        let mut receipt = None;
+        let mut is_written = false;
         if self.is_directory() && plan.is_atomic() && plan.len() > 0 {
-            receipt = writer.write_atomically(plan).await?;
-            if receipt.is_none() {
+            is_written = writer.write_atomically(plan).await?;
+            if !is_written {
                 output::print_stderr(BATCHES_WARNING);
             }
         }
-        let written = match receipt {
-            Some(_) => Ok(()),
-            None => writer.write_in_batches(plan).await,
+        let written = if is_written {
+            Ok(())
+        } else {
+            writer.write_in_batches(plan).await
         };
-        let summary = writer.summary;
+        let (summary, record) = (writer.summary, writer.only_record());
         drop(writer);
         if let Err(error) = written {
             output::print_stderr(&format!(
@@ -200,8 +210,8 @@ impl ImportArgs {
             return Err(error);
         }
         summary.print(self.client.output, "");
-        if let Some(receipt) = receipt {
-            self.client.print_undo_hint(receipt.index);
+        if let Some(index) = record {
+            self.client.print_undo_hint(index);
         }
         Ok(summary)
     }
@@ -248,147 +258,5 @@ impl Source {
             return Ok(());
         };
         Err(CliError::Other(format!("{reason}. Nothing was changed")))
-    }
-
-    /// Adds a line of an export.
-    fn add(&mut self, text: &str) -> Result<(), String> {
-        let line: KeyLine = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        let offset = self.lines.push(&line).map_err(|error| error.to_string())?;
-        let key = line.decode()?.key;
-        if !key.as_bytes().starts_with(self.prefix.as_bytes()) {
-            return Err("the key lacks the prefix of line 1; change one of them".to_owned());
-        }
-        match self.offsets.insert(key, offset) {
-            None => Ok(()),
-            Some(_) => Err("an earlier line has the same key".to_owned()),
-        }
-    }
-}
-
-fn read_export(file: &Path) -> Result<Source, CliError> {
-    let is_stdin = file.as_os_str() == "-";
-    let name = if is_stdin {
-        "stdin".to_owned()
-    } else {
-        file.display().to_string()
-    };
-    let parsed = if is_stdin {
-        parse_export(io::stdin().lock())
-    } else {
-        let failed = |error| CliError::io(format!("cannot read {name}"), error);
-        let file = File::open(file).map_err(failed)?;
-        // The length is only for the progress bar, which also works without it.
-        let length = file.metadata().ok().map(|metadata| metadata.len());
-        let reader = Progress::bytes("reading", length).wrap_read(file);
-        parse_export(BufReader::new(reader))
-    };
-    parsed.map_err(|reason| CliError::Other(format!("{name}: {reason}. Nothing was imported")))
-}
-
-fn parse_export(reader: impl BufRead) -> Result<Source, String> {
-    let mut lines = reader.lines().zip(1_u64..);
-    let first = match lines.next() {
-        Some((Ok(line), _)) => line,
-        Some((Err(error), _)) if error.kind() != io::ErrorKind::InvalidData => {
-            return Err(format!("line 1: {error}"));
-        }
-        // Input that is not text, or empty, is refused below.
-        Some((Err(_), _)) | None => String::new(),
-    };
-    let header = match serde_json::from_str::<Header>(&first) {
-        Ok(header) if header.format == FORMAT => header,
-        _ => return Err("this is not the output of `bitacora export`".to_owned()),
-    };
-    if header.version != VERSION {
-        return Err(format!(
-            "the export has version {}: use a newer release",
-            header.version
-        ));
-    }
-
-    let mut export = Source {
-        prefix: header.prefix,
-        cluster_id: header.cluster_id,
-        is_partial: header.is_partial,
-        lines: Spool::new(),
-        offsets: BTreeMap::new(),
-        skipped: SkippedKeys::default(),
-    };
-    let mut has_ended = false;
-    for (line, number) in lines {
-        let invalid = |reason: &dyn std::fmt::Display| format!("line {number}: {reason}");
-        let line = line.map_err(|error| invalid(&error))?;
-        match line.trim() {
-            "" => {}
-            _ if has_ended => return Err(invalid(&"the export has already ended")),
-            END_LINE => has_ended = true,
-            line => export.add(line).map_err(|reason| invalid(&reason))?,
-        }
-    }
-    if !has_ended {
-        return Err(format!(
-            "the export is incomplete: its last line must be {END_LINE}"
-        ));
-    }
-    Ok(export)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const GOLDEN: &str = include_str!("../../../../tests/data/formats/export.ndjson");
-
-    #[test]
-    fn an_export_of_0_1_0_is_read_and_every_truncation_is_refused() {
-        let mut export = parse_export(GOLDEN.as_bytes()).unwrap();
-        assert_eq!((export.prefix.as_str(), export.offsets.len()), ("app/", 3));
-        let offset = export.offsets[&Key::new(b"app/\xff").unwrap()];
-        let binary = export.lines.get(offset).unwrap().decode().unwrap().value;
-        assert_eq!(
-            (binary.as_bytes(), binary.content_type()),
-            (&b"\xff\0"[..], "image/png")
-        );
-        for length in 0..GOLDEN.trim_end().len() {
-            assert!(
-                parse_export(&GOLDEN.as_bytes()[..length]).is_err(),
-                "cut at {length}"
-            );
-        }
-    }
-
-    #[test]
-    fn an_invalid_line_is_named() {
-        for (old, new, expected) in [
-            (
-                "\"value\":\"blue\"",
-                "\"valeu\":\"blue\"",
-                "line 2: unknown field",
-            ),
-            (
-                "app/session",
-                "app/colour",
-                "line 3: an earlier line has the same key",
-            ),
-            (",\"ttl_ms\":30000", "", "line 3: expected both"),
-            ("app/colour", "colour", "line 2: the key lacks the prefix"),
-            ("/wA=", "?", "line 4: value_base64"),
-            ("\"version\":1", "\"version\":2", "use a newer release"),
-        ] {
-            let error = parse_export(GOLDEN.replace(old, new).as_bytes())
-                .err()
-                .unwrap();
-            assert!(error.contains(expected), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_read_error_in_the_first_line_is_not_blamed_on_the_content() {
-        let dir = tempfile::tempdir().unwrap();
-        let unreadable = BufReader::new(File::open(dir.path()).unwrap());
-        let error = parse_export(unreadable).err().unwrap();
-        assert!(error.starts_with("line 1: "), "{error}");
-        let error = parse_export(&b"\xff\n"[..]).err().unwrap();
-        assert!(error.contains("not the output"), "{error}");
     }
 }

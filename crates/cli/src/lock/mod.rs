@@ -70,7 +70,7 @@ pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
     let mut token = None;
     let acquire = async {
         let acquired = lock.acquire().await;
-        token = Some(acquired.map_err(|error| acquire_error(error, &args.name))?);
+        token = Some(acquired.map_err(|error| acquire_error(error, &args))?);
         Ok(Exit::Ok)
     };
     let acquire_result = run_until_signal(acquire).await;
@@ -92,13 +92,13 @@ fn owner_label(command: &[String]) -> String {
     format!("{}, pid {}: {program}", host_name(), std::process::id())
 }
 
-fn acquire_error(error: Error, name: &Key) -> CliError {
+fn acquire_error(error: Error, args: &LockArgs) -> CliError {
     match error {
         Error::Refused { problem, .. } if problem.code == ErrorCode::LockHeld => {
-            let name = name.to_string_lossy();
+            let name = args.name.to_string_lossy();
+            let list = args.client.command("list").operands(&[format!("{name}/")]);
             CliError::NotRun(format!(
-                "other clients hold the lock {name}; the command did not run. `bitacora list \
-                 {name}/` shows them"
+                "other clients hold the lock {name}; the command did not run. `{list}` shows them"
             ))
         }
         error => error.into(),

@@ -1,4 +1,4 @@
-//! `bitacora log` prints records, `bitacora undo` reverts one, and `bitacora discard` removes them.
+//! `bitacora log` prints records, and `bitacora undo` reverts one.
 //!
 //! With `--follow` the command survives the loss of the node that it reads from: it continues at
 //! the next index on another node. It shows no record twice and leaves out none.
@@ -10,15 +10,15 @@ use bitacora_client::tools::{
     HISTORY_ID_HEADER, ResumableStream, StreamEvent, is_explicit_node_list,
 };
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
-use bitacora_types::Key;
+use bitacora_types::{Key, parse_index};
 
-pub(crate) use self::format::{ChangeFormat, format_record};
+use self::format::{ChangeFormat, format_record};
 use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;
 use super::kv::{Consistency, MOMENT, WriteArgs, checked_key_path, parse_prefix};
 use super::options::ClientArgs;
-use super::output::{self, OutputFormat, Stream, shell_quote};
+use super::output::{self, OutputFormat, Stream};
 
 /// A warning is printed if the node's data may be staler than this.
 const STALENESS_WARNING_MS: u64 = 2_000;
@@ -45,13 +45,13 @@ pub struct LogArgs {
     #[arg(long, value_name = "NAME")]
     author: Option<String>,
     /// Show no older records: an index, an age (1h30m), a date in UTC (2026-12-31, yesterday), or a time
-    /// (2026-12-31T23:59:00Z)
+    /// (2026-12-31T23:59Z)
     #[arg(long, value_name = MOMENT)]
     since: Option<String>,
     /// Show no newer records. A date includes its whole day
     #[arg(long, value_name = MOMENT, conflicts_with = "follow")]
     until: Option<String>,
-    /// Show the records that follow this point, instead of the newest ones
+    /// Show the records from this point on, instead of the newest ones
     #[arg(long, value_name = MOMENT)]
     from: Option<String>,
     /// Show the newest record first
@@ -78,7 +78,7 @@ pub struct LogArgs {
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub struct UndoArgs {
     /// The index of the write (see `bitacora log`)
-    #[arg(group = "target")]
+    #[arg(group = "target", value_parser = parse_index)]
     index: Option<u64>,
     /// Revert the last write that has changed this key, unless it has changed others too
     #[arg(long, group = "target")]
@@ -88,23 +88,6 @@ pub struct UndoArgs {
     dry_run: bool,
     #[command(flatten)]
     write: WriteArgs,
-}
-
-/// `bitacora discard`.
-#[derive(Debug, clap::Args)]
-pub struct DiscardArgs {
-    /// The index of the last record to discard. `bitacora log --until 7d --limit 1` finds that of
-    /// a time
-    #[arg(long, value_name = "INDEX", value_parser = parse_last_index)]
-    until: u64,
-    #[command(flatten)]
-    write: WriteArgs,
-}
-
-fn parse_last_index(text: &str) -> Result<u64, String> {
-    let find =
-        |_| format!("expected an index. Find it with: bitacora log --until {text} --limit 1");
-    text.parse().map_err(find)
 }
 
 /// Prints the log.
@@ -190,7 +173,7 @@ impl LogArgs {
             ("kind", &self.kind),
             ("outcome", &self.outcome),
         ] {
-            for value in values {
+            for value in values.iter().filter(|value| !value.is_empty()) {
                 request = request.query(name, Some(value));
             }
         }
@@ -481,14 +464,18 @@ async fn last_write(key: &Key, args: &ClientArgs) -> Result<u64, CliError> {
     if others == 0 {
         return Ok(index);
     }
-    let urls = args.url_option();
+    let undo = args.command(&format!("undo {index}"));
+    let rollback = args
+        .command(&format!(
+            "rollback --prune --to {}",
+            index.saturating_sub(1)
+        ))
+        .operands(&[key.as_bytes()]);
     Err(CliError::Conflict(format!(
         "the last write of {name:?} has also changed {}, so nothing was undone.\n  \
-         To revert all of them: bitacora undo {index}{urls}\n  \
-         To put back only this one: bitacora rollback --prune --to {}{urls} -- {}",
+         To revert all of them: {undo}\n  \
+         To put back only this one: {rollback}",
         output::count(others, "other key"),
-        index.saturating_sub(1),
-        shell_quote(&name)
     )))
 }
 
@@ -532,20 +519,30 @@ fn add_url_option(mut error: CliError, client: &ClientArgs) -> CliError {
     if let CliError::Request(Error::Refused { problem, .. }) = &mut error
         && let Some(start) = problem.detail.rfind(COMMAND)
     {
+        let with_urls = client.command("rollback").to_string();
         problem
             .detail
-            .insert_str(start + COMMAND.len(), &client.url_option());
+            .replace_range(start..start + COMMAND.len(), &with_urls);
     }
     error
 }
 
-/// Discards the older records.
-///
-/// # Errors
-/// Fails if the write fails, for example because the token lacks the right `admin`.
-pub async fn discard(DiscardArgs { until, write }: DiscardArgs) -> Result<Exit, CliError> {
-    let request = Request::new(Method::DELETE, "/v1/log").query("until", Some(until));
-    let effect = |_: &Receipt| Some(format!("all records up to index {until} are discarded"));
-    write.send(request, None, effect).await?;
-    Ok(Exit::Ok)
+/// Shows the last record up to `index`, so that a wrong index is noticed. Returns the newest index
+/// of the cluster.
+pub(crate) async fn print_last_record(client: &Client, index: u64) -> Result<u64, Error> {
+    let request = log_request(Consistency::Linearizable)
+        .query("until", Some(index))
+        .query("reverse", Some(true))
+        .query("partial", Some(true))
+        .query("summary", Some(true))
+        .query("limit", Some(1));
+    let response = client.send(&request).await?;
+    if let Ok(record) = response.json::<Record>() {
+        let line = format_record(&record, ChangeFormat::Inline, None);
+        output::print_stderr_verbatim(&format!(
+            "the last record until then: {}",
+            line.trim_start()
+        ));
+    }
+    Ok(response.header("bitacora-index").unwrap_or_default())
 }

@@ -29,6 +29,8 @@ pub(crate) struct Writer<'a> {
     /// Maps the id of each lease in the export to that of its lease in this cluster.
     leases: BTreeMap<String, String>,
     progress: Progress,
+    /// The indexes of the records that have changed keys.
+    records: Vec<u64>,
     /// What has happened so far.
     pub summary: Summary,
 }
@@ -41,6 +43,7 @@ impl<'a> Writer<'a> {
             is_same_cluster: plan.is_same_cluster,
             leases: BTreeMap::new(),
             progress: Progress::keys("writing", Some(plan.len() as u64)),
+            records: Vec::new(),
             summary: Summary {
                 written: 0,
                 deleted: 0,
@@ -49,19 +52,24 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Sends one transaction. `None` if it exceeds a limit of the node: then batches may succeed.
+    /// The index of the record that has made all changes, if there is one.
+    pub(crate) fn only_record(&self) -> Option<u64> {
+        match self.records[..] {
+            [index] => Some(index),
+            _ => None,
+        }
+    }
+
+    /// Sends one transaction. `false` if it exceeds a limit of the node: then batches may succeed.
     ///
     /// # Errors
     /// Returns [`CliError::Conflict`] if a key has changed since the comparison.
-    pub(crate) async fn write_atomically(
-        &mut self,
-        plan: &mut Plan,
-    ) -> Result<Option<Receipt>, CliError> {
+    pub(crate) async fn write_atomically(&mut self, plan: &mut Plan) -> Result<bool, CliError> {
         let changes: Vec<_> = changes(plan).collect::<Result<_, _>>()?;
         match self.send(&changes).await {
             Ok(receipt) if receipt.effect.succeeded == Some(true) => {
-                self.count_applied(&changes);
-                Ok(Some(receipt))
+                self.count_applied(&changes, &receipt);
+                Ok(true)
             }
             Ok(_) => Err(CliError::Conflict(
                 "another client has changed one of these keys since the diff. Nothing was changed. \
@@ -74,7 +82,7 @@ impl<'a> Writer<'a> {
                     "bitacora: one transaction was refused ({}), but batches may fit",
                     problem.code
                 ));
-                Ok(None)
+                Ok(false)
             }
             Err(error) => Err(error.into()),
         }
@@ -107,7 +115,7 @@ impl<'a> Writer<'a> {
         {
             match (self.send(part).await, part) {
                 (Ok(receipt), _) if receipt.effect.succeeded == Some(true) => {
-                    self.count_applied(part);
+                    self.count_applied(part, &receipt);
                 }
                 // If it was applied, another attempt would report its own changes as conflicts.
                 (Err(error), _) if error.outcome() == Outcome::Unknown => return Err(error),
@@ -152,7 +160,8 @@ impl<'a> Writer<'a> {
             .print_stderr(&format!("bitacora: cannot {verb} {key}: {reason}"));
     }
 
-    fn count_applied(&mut self, changes: &[Change]) {
+    fn count_applied(&mut self, changes: &[Change], receipt: &Receipt) {
+        self.records.push(receipt.index);
         let written = changes.iter().filter(|change| change.put.is_some()).count();
         self.summary.written += written;
         self.summary.deleted += changes.len() - written;

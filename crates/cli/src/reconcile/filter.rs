@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use globset::{Candidate, Glob, GlobSet};
 
 use crate::error::CliError;
-use crate::output::{self, shell_quote};
+use crate::output;
 
 /// A pattern that ends with a slash matches all keys below it.
 pub(crate) fn parse_glob(text: &str) -> Result<Glob, globset::Error> {
@@ -62,8 +62,10 @@ impl Filter {
         let used = self.used_excludes.borrow();
         for (position, glob) in self.exclude_globs.iter().enumerate() {
             if !used.contains(&position) {
-                let glob = shell_quote(glob.glob());
-                output::print_stderr(&format!("bitacora: --exclude {glob} matches no key"));
+                let glob = glob.glob();
+                output::print_stderr_verbatim(&format!(
+                    "bitacora: --exclude {glob:?} matches no key; a pattern must match the whole key, with its prefix"
+                ));
             }
         }
     }

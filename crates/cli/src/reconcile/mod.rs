@@ -53,6 +53,8 @@ pub(crate) struct Summary {
     pub unchanged: usize,
     /// Keys that differ, but have or had a client's lease.
     pub skipped: usize,
+    /// Files of a directory that are neither hidden nor excluded, and were not read.
+    pub skipped_files: usize,
     /// Keys that were created since, and are not deleted.
     pub kept: usize,
     /// Keys that another client has changed after the comparison.
@@ -67,6 +69,7 @@ impl Summary {
     pub(crate) fn describe(&self) -> String {
         let rare = [
             (self.skipped, "skipped for a lease"),
+            (self.skipped_files, "skipped on disk"),
             (self.kept, "kept without --prune"),
             (self.conflicts, "changed meanwhile"),
             (self.expired, "expired"),
@@ -104,11 +107,11 @@ impl Summary {
         }
         output::print_stderr(&format!(
             "bitacora: the result differs in {}, because of leases. --exclude leaves a key out on \
-             purpose. If a key has a lease that it should not have, run `bitacora lease revoke \
-             LEASE{}`, and repeat this command. That deletes all keys of the lease, and takes a \
+             purpose. If a key has a lease that it should not have, run \
+             `{}`, and repeat this command. That deletes all keys of the lease, and takes a \
              lock from its holder",
             output::count(self.skipped, "key"),
-            client.url_option()
+            client.command("lease revoke LEASE")
         ));
     }
 
@@ -117,7 +120,7 @@ impl Summary {
             Exit::Error
         } else if self.conflicts > 0 {
             Exit::ConditionFailed
-        } else if self.skipped > 0 {
+        } else if self.skipped > 0 || self.skipped_files > 0 {
             Exit::Skipped
         } else {
             Exit::Ok

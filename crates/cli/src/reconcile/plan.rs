@@ -1,11 +1,13 @@
 //! Compares the wanted keys with the current ones, and shows what would change. Both are read in
 //! order, so memory does not depend on their number.
 
+use std::borrow::Cow;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api_types::Item;
 use bitacora_client::Client;
-use bitacora_types::{Key, Value, check_json, is_json_type};
+use bitacora_types::{Key, Syntax, Value};
 
 use super::{Change, Put, Summary};
 use crate::diff::diff_key;
@@ -16,6 +18,7 @@ use crate::log::find_record;
 use crate::output::{self, OutputFormat, Stream, escape};
 use crate::progress::Progress;
 use crate::spool::Spool;
+use crate::syntax;
 
 /// The limit of a transaction's size on a node with the default options.
 const ATOMIC_MAX_BYTES: usize = 3 << 20;
@@ -52,8 +55,8 @@ pub(crate) enum Preview {
 pub(crate) enum UntypedValues {
     /// The key loses its type.
     Exact,
-    /// As with a put, a JSON key stays JSON, and refuses a value that does not parse. Any key keeps
-    /// its type if its bytes stay the same.
+    /// As with a put, a JSON, YAML or TOML key keeps its type. It refuses a value that does not parse.
+    /// Any key keeps its type if its bytes stay the same.
     KeepOrRefuse,
     /// The same, but a value that does not parse makes the key untyped.
     KeepOrDrop,
@@ -141,26 +144,40 @@ impl Plan {
 impl UntypedValues {
     /// Gives `new` the type of `old`, if it has none and should.
     fn keep_type(self, old: &Entry, new: &mut Entry) -> Result<(), CliError> {
-        let content_type = old.value.content_type();
-        let bytes = new.value.as_bytes();
-        if self == Self::Exact || !new.value.content_type().is_empty() {
+        if self == Self::Exact {
             return Ok(());
         }
-        if bytes != old.value.as_bytes() {
-            if !is_json_type(content_type) {
-                return Ok(());
+        let content_type = old.value.content_type();
+        let syntax = Syntax::from_content_type(content_type);
+        if !new.value.content_type().is_empty() {
+            // A put without a type has stored the same file, and has not converted it.
+            let is_same_text = new.value.content_type() == content_type
+                && matches!(syntax, Some(Syntax::Yaml | Syntax::Toml))
+                && Syntax::Yaml.clean(old.value.as_bytes()).as_deref() == Ok(new.value.as_bytes());
+            if is_same_text {
+                new.value = old.value.clone();
             }
-            match check_json(bytes) {
-                Ok(()) => {}
+            return Ok(());
+        }
+
+        let mut bytes = Cow::from(new.value.as_bytes());
+        if bytes != old.value.as_bytes() {
+            let Some(syntax) = syntax else { return Ok(()) };
+            bytes = match syntax::check(syntax, new.value.as_bytes()) {
+                Ok(clean) => clean,
                 Err(_) if self == Self::KeepOrDrop => return Ok(()),
                 Err(reason) => {
                     return Err(CliError::Other(format!(
-                        "the key {} is JSON, but its file does not parse: {reason}. Nothing was \
-                         imported. With --no-check, the key loses its type",
+                        "the key {} has the type {content_type}, but its file is {reason}. Nothing \
+                         was imported. With --no-check, the key loses its type",
                         format_key(&new.item)
                     )));
                 }
-            }
+            };
+        }
+        if let Ok(text) = str::from_utf8(&bytes) {
+            new.item.value = Some(text.to_owned());
+            new.item.value_base64 = None;
         }
         new.value = Value::with_content_type(bytes, content_type)
             .map_err(|error| CliError::Other(error.to_string()))?;

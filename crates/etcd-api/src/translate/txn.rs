@@ -130,8 +130,11 @@ impl PutRequest {
         }
         let key = Key::new(&self.key)?;
         let value = Value::new(&self.value)?;
-        // With `ignore_value` the value is empty, which is not JSON.
-        let typing = Typing::keep_or_drop(&value);
+        let typing = if self.ignore_value {
+            Typing::Exact
+        } else {
+            Typing::keep_or_refuse(&value)
+        };
         let lease = range::to_lease_id(self.lease);
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);

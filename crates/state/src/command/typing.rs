@@ -1,8 +1,9 @@
 //! How a put treats the type of its key (`docs/adr/0051-a-json-key-stays-json.md`).
 
-use bitacora_types::{Key, Value, check_json};
+use bitacora_types::{Key, Value, is_json};
 
-/// What a put does to a key whose content type is JSON. Other keys get the type of the new value.
+/// What a put does to a key whose content type is JSON. A YAML or TOML key keeps its type unless the
+/// put is exact. Other keys get the type of the new value.
 ///
 /// The node that receives the request parses the value. The state machine does not, so an update of
 /// the parser cannot change what an entry does.
@@ -20,17 +21,10 @@ pub enum Typing {
 impl Typing {
     /// For a value without a type, which a JSON key accepts only if it parses.
     pub fn keep_or_refuse(value: &Value) -> Self {
-        match check_json(value.as_bytes()) {
-            Ok(()) => Self::KeepJson,
-            Err(_) => Self::RefuseIfJson,
-        }
-    }
-
-    /// For a value without a type, which makes a JSON key untyped unless it parses.
-    pub fn keep_or_drop(value: &Value) -> Self {
-        match Self::keep_or_refuse(value) {
-            Self::KeepJson => Self::KeepJson,
-            Self::Exact | Self::RefuseIfJson => Self::Exact,
+        if is_json(value.as_bytes()) {
+            Self::KeepJson
+        } else {
+            Self::RefuseIfJson
         }
     }
 }

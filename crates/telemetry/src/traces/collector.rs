@@ -8,7 +8,7 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use bitacora_os::disk::read_file;
+use bitacora_os::disk::read_pem_file;
 use opentelemetry_otlp::{Compression, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT};
 use reqwest::blocking::Client;
 use reqwest::header::{HeaderName, HeaderValue};
@@ -211,10 +211,12 @@ fn read_timeout(variables: &mut Variables, names: &[&str]) -> Option<Duration> {
 }
 
 fn read_pem(file: &Variable) -> Result<Vec<u8>, CollectorError> {
-    read_file(Path::new(&file.value)).map_err(|source| CollectorError::Unreadable {
-        name: file.name.clone(),
-        source,
-    })
+    let pem = read_pem_file(Path::new(&file.value));
+    pem.map(String::into_bytes)
+        .map_err(|source| CollectorError::Unreadable {
+            name: file.name.clone(),
+            source,
+        })
 }
 
 fn read_certificates(file: &Variable) -> Result<Vec<Certificate>, CollectorError> {

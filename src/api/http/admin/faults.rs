@@ -409,7 +409,13 @@ fn one_of<'a, T>(
     all: &'a [T],
     name: fn(&T) -> &str,
 ) -> Result<&'a T, ApiError> {
-    if let Some(value) = all.iter().find(|value| name(value) == found) {
+    // The names of two members may differ only in their case.
+    let exact = all.iter().find(|value| name(value) == found);
+    let similar = || {
+        all.iter()
+            .find(|value| name(value).eq_ignore_ascii_case(found))
+    };
+    if let Some(value) = exact.or_else(similar) {
         return Ok(value);
     }
     let names: Vec<_> = all.iter().map(name).collect();

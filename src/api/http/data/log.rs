@@ -362,7 +362,10 @@ fn take_names(
 ) -> Result<Vec<&'static str>, ApiError> {
     let mut names = Vec::new();
     for given in params.list(name) {
-        let Some(found) = known.iter().find(|known| known.as_bytes() == given) else {
+        let Some(found) = known
+            .iter()
+            .find(|known| known.as_bytes().eq_ignore_ascii_case(given.trim_ascii()))
+        else {
             let given = String::from_utf8_lossy(&given);
             let reason = format!("must be one of {}, found {given:?}", known.join(", "));
             return Err(params::bad_parameter(name, reason));

@@ -13,6 +13,8 @@ mod parse;
 pub(crate) mod put;
 mod records;
 pub(crate) mod txn;
+pub(crate) mod txn_json;
+mod txn_size;
 pub(crate) mod undo;
 pub(crate) mod watch;
 pub(crate) mod write_status;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_state::command::Typing;
-use bitacora_types::{Key, Value, check_json, is_json_type};
+use bitacora_types::{Key, Syntax, Value, check_json};
 use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
@@ -40,43 +40,63 @@ pub(super) fn parse_bytes_field(
     }
 }
 
-/// Parses `value` or `value_base64`, and `content_type`.
+/// The bytes of `value` or `value_base64`.
 pub(super) fn parse_value(
     text: Option<&RawValue>,
     base64: Option<String>,
-    content_type: Option<&str>,
-) -> Result<Value, ApiError> {
-    let bytes = match (text, base64) {
+) -> Result<Vec<u8>, ApiError> {
+    match (text, base64) {
         (Some(text), None) => {
             let text = json_to_text(text).map_err(|error| bad_json(format!("value: {error}")))?;
-            text.into_owned().into_bytes()
+            Ok(text.into_owned().into_bytes())
         }
-        (None, Some(text)) => decode("value", &text)?,
-        _ => {
-            return Err(bad_json(
-                "give either \"value\" or \"value_base64\", and not null",
-            ));
-        }
-    };
-    Ok(Value::with_content_type(
-        bytes,
-        content_type.unwrap_or_default(),
-    )?)
+        (None, Some(text)) => decode("value", &text),
+        _ => Err(bad_json(
+            "give either \"value\" or \"value_base64\", and not null",
+        )),
+    }
 }
 
-/// What the put of a value does to a JSON key, unless the client asks for `exact`. Refuses a value
-/// whose own type is JSON, and which does not parse.
-pub(super) fn typing(key: &Key, value: &Value) -> Result<Typing, ApiError> {
-    if value.content_type().is_empty() {
-        return Ok(Typing::keep_or_refuse(value));
+/// The value that a put stores, and what it does to the type of its key. Unless the put is exact, a
+/// document is stored in its clean form, and JSON must parse.
+pub(super) fn typed_value(
+    key: &Key,
+    bytes: &[u8],
+    mut content_type: &str,
+    is_exact: bool,
+) -> Result<(Value, Typing), ApiError> {
+    if content_type.is_empty() && !is_exact {
+        let value = Value::new(bytes)?;
+        let typing = Typing::keep_or_refuse(&value);
+        return Ok((value, typing));
     }
-    if is_json_type(value.content_type())
-        && let Err(reason) = check_json(value.as_bytes())
-    {
+    let Some(syntax) = Syntax::from_content_type(content_type).filter(|_| !is_exact) else {
+        return Ok((
+            Value::with_content_type(bytes, content_type)?,
+            Typing::Exact,
+        ));
+    };
+
+    let not_json = |reason| {
         let key = key.clone();
-        return Err(StoreError::NotJson { key, reason }.into());
+        ApiError::from(StoreError::NotJson { key, reason })
+    };
+    let clean = syntax.clean(bytes).map_err(|error| match syntax {
+        Syntax::Json => not_json(error.into()),
+        _ => ApiError::new(
+            ErrorCode::BadRequest,
+            format!("the value is not text: {error}"),
+        ),
+    })?;
+    // After UTF-16, a `charset` would be false.
+    if matches!(clean, Cow::Owned(_)) {
+        content_type = content_type.split(';').next().unwrap_or_default().trim();
     }
-    Ok(Typing::Exact)
+    let value = Value::with_content_type(&clean, content_type)?;
+    if syntax == Syntax::Json {
+        check_json(&clean).map_err(not_json)?;
+    }
+    Ok((value, Typing::Exact))
 }
 
 /// The first key of the page at this cursor.

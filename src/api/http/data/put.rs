@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, header};
-use bitacora_state::command::{Command, Typing};
-use bitacora_types::{Key, ValidationError, Value};
-use bytes::Bytes;
+use bitacora_state::command::Command;
+use bitacora_types::{JsonError, Key, ValidationError, Value};
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -16,6 +15,7 @@ use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
 use crate::api::http::params;
 use crate::api::http::response::Written;
+use crate::api::service::body::json_text;
 use crate::store::ErrorCode;
 use crate::store::valid_json::ValidJson;
 
@@ -26,7 +26,7 @@ const OBJECT_ADVICE: &str =
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) async fn put_json_fields(mut write: WriteRequest) -> Result<Written, ApiError> {
-    let command = Command::put_all(parse_pairs(&write.body)?);
+    let command = Command::put_all(write.parse_body(parse_pairs).await?);
     write.submit(command).await
 }
 
@@ -35,7 +35,7 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    let command = Command::put_all(parse_pairs(&write.body)?);
+    let command = Command::put_all(write.parse_body(parse_pairs).await?);
     write.replicate(follower, command).await
 }
 
@@ -54,12 +54,7 @@ pub(crate) async fn put(
                       Content-Length: 0, as curl --data '' does";
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
-    let value = Value::with_content_type(&write.body, content_type(headers)?)?;
-    let typing = if is_exact {
-        Typing::Exact
-    } else {
-        parse::typing(&key, &value)?
-    };
+    let (value, typing) = parse::typed_value(&key, &write.body, content_type(headers)?, is_exact)?;
     let command = Command::Put {
         key,
         value,
@@ -100,14 +95,15 @@ pub(crate) async fn delete(
 }
 
 /// Parses the fields of a JSON object.
-pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
-    let OrderedJsonObject { fields, omitted } = match serde_json::from_slice(body) {
+pub(crate) fn parse_pairs(body: &[u8]) -> Result<Vec<(Key, Value)>, ApiError> {
+    let text = json_text(body)?;
+    let OrderedJsonObject { fields, omitted } = match serde_json::from_str(&text) {
         Ok(object) => object,
         Err(error) if error.is_data() => {
             let detail = format!("the body is JSON, but not an object; {OBJECT_ADVICE}");
             return Err(ApiError::new(ErrorCode::NotAnObject, detail));
         }
-        Err(error) => return Err(bad_json(&error)),
+        Err(error) => return Err(bad_json(&error, &text)),
     };
     if fields.is_empty() {
         let detail =
@@ -129,8 +125,8 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 /// A string becomes its text. Any other value becomes compact JSON, and has that content type.
 pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
     // Checks numbers and nesting, which a raw value does not.
-    serde_json::from_str::<ValidJson>(json.get()).map_err(|error| bad_json(&error))?;
-    let text = json_to_text(json).map_err(|error| bad_json(&error))?;
+    serde_json::from_str::<ValidJson>(json.get()).map_err(|error| bad_json(&error, json.get()))?;
+    let text = json_to_text(json).map_err(|error| bad_json(&error, json.get()))?;
     let content_type = if json.get().starts_with('"') {
         ""
     } else {
@@ -139,7 +135,8 @@ pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
     Ok(Value::with_content_type(text.as_bytes(), content_type)?)
 }
 
-pub(crate) fn bad_json(error: &serde_json::Error) -> ApiError {
+pub(crate) fn bad_json(error: &serde_json::Error, json: &str) -> ApiError {
+    let error = JsonError::new(error, json.as_bytes());
     let detail = format!("the body is not JSON ({error}); {OBJECT_ADVICE}");
     ApiError::new(ErrorCode::BadJson, detail)
 }
@@ -195,6 +192,8 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn texts(body: &'static str) -> Vec<(String, String)> {

@@ -417,6 +417,7 @@ impl Server {
         });
         let connection = http1::Builder::new()
             .max_headers(HEADERS_MAX)
+            .max_header_size(HEAD_MAX_BYTES)
             .max_buf_size(HEAD_MAX_BYTES)
             .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
