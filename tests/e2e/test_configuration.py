@@ -1,4 +1,4 @@
-"""Runs docs/guides/configuration.md with the real git, nginx and clients, and copies real trees."""
+"""Runs docs/configuration.md with the real git, nginx and clients, and copies real trees."""
 
 import os
 import pty
@@ -32,7 +32,7 @@ def test_the_guide(tmp_path, monkeypatch):
         monkeypatch.setenv(f"GIT_{role}_EMAIL", "ana@example.com")
     with Up(tmp_path, base_port) as cluster:
         monkeypatch.setenv("BITACORA_URL", ",".join(cluster.urls))
-        follow(["docs/guides/configuration.md"], base_port, tmp_path, cluster)
+        follow(["docs/configuration.md"], base_port, tmp_path, cluster)
         wait_until_ready(*cluster.urls)
 
 
@@ -42,9 +42,11 @@ def test_a_real_tree_comes_back_byte_for_byte(tree, urls, tmp_path):
     imported = subprocess.run(
         [BINARY, "import", tree, "--prefix", prefix, "--url", urls],
         capture_output=True,
-        check=True,
+        check=False,
         text=True,
     )
+    skips_visible_files = re.search(r"skipped, because (?!it is hidden)", imported.stderr)
+    assert imported.returncode == (6 if skips_visible_files else 0), imported.stderr
     bitacora("export", prefix, "--dir", tmp_path, "--url", urls)
 
     def files(root):
