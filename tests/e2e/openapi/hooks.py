@@ -55,7 +55,7 @@ REPLACEMENTS = {
     "at": (r"\d+", "1"),
     "dry_run": (r"false|", "true"),
     "follow": (r"true|", "false"),
-    "max_staleness": (r"\d+(ms|s|m|h|d)", "1ms"),
+    "max_staleness": (r"(\d+(ms|s|m|h|d|w))+", "1ms"),
     "min_index": (r"\d+", "0"),
     "timeout": (r"\d+(ms|s|m)", "10s"),
     "wait": (r"\d+(ms|s|m)", "1s"),
@@ -134,6 +134,9 @@ def filter_failure(context, failure, case, response):
         # Every server ignores unknown headers.
         has_unknown = any("unknown" in name.lower() for name in case.headers or {})
         return not has_null and not has_unknown
+    # No pattern can say that the sum of a duration fits into 64 bits.
+    if re.search(r'\d{10}[dw]\w*\\" is not a duration', response.text):
+        return False
     return not any(rule in response.text for rule in RULES)
 
 
