@@ -72,7 +72,7 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     assert!(
         node.shell("bitacora put app/a --file /dev/zero", 1)
             .1
-            .contains("no node accepts")
+            .contains("too large")
     );
     let (_, advice) = node.shell("bitacora del --prefix app/", 0);
     let rollback = advice.strip_prefix("to undo: ").unwrap().trim_end();
