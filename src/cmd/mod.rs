@@ -184,7 +184,8 @@ mod tests {
                 .lines()
                 .filter_map(|line| line.strip_prefix("Example: "));
             for example in examples.flat_map(|line| line.split(" | ")) {
-                let words = example
+                let expanded = example.replace(" ~/", " /home/");
+                let words = expanded
                     .split(' ')
                     .take_while(|word| !["<", ">"].contains(word));
                 let is_plain = !example.contains('$');
