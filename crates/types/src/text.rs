@@ -1,12 +1,14 @@
 //! Turns the bytes that people save into text: UTF-8, or what a byte order mark says.
 
 use std::borrow::Cow;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, Read};
+use std::ops::Range;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// Maximum size of a file with options, credentials, certificates or keys.
 pub const TEXT_FILE_MAX_BYTES: u64 = 4 << 20;
+const STREAM_BUFFER_BYTES: usize = 8 << 10;
 
 /// Why bytes are not text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,50 +100,67 @@ pub fn read_pem(input: impl Read) -> io::Result<String> {
 
 /// Like [`decode_text`], for input of any length. The result is UTF-8.
 pub fn decode_stream(input: impl BufRead) -> impl BufRead {
-    BufReader::new(TextStream {
+    TextStream {
         input,
         decoder: UTF_8.new_decoder(),
+        buffer: vec![0; STREAM_BUFFER_BYTES],
+        unread: 0..0,
         last_result: None,
-    })
+    }
 }
 
 struct TextStream<R> {
     input: R,
     decoder: Decoder,
+    /// The decoder needs room for a whole character, which the buffer of a caller may lack.
+    buffer: Vec<u8>,
+    unread: Range<usize>,
     /// Set at the end of the input, and at an invalid byte. The text before it is read first.
     last_result: Option<DecoderResult>,
 }
 
-impl<R: BufRead> Read for TextStream<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.last_result.is_none() {
+impl<R: BufRead> BufRead for TextStream<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.unread.is_empty() && self.last_result.is_none() {
             let bytes = self.input.fill_buf()?;
             let is_end = bytes.is_empty();
             let decoder = &mut self.decoder;
             let (result, read, written) =
-                decoder.decode_to_utf8_without_replacement(bytes, out, is_end);
+                decoder.decode_to_utf8_without_replacement(bytes, &mut self.buffer, is_end);
             self.input.consume(read);
+            self.unread = 0..written;
             match result {
                 DecoderResult::InputEmpty if !is_end => {}
                 DecoderResult::OutputFull => {}
                 result => self.last_result = Some(result),
             }
-            if written > 0 {
-                return Ok(written);
-            }
         }
-        if self.last_result == Some(DecoderResult::InputEmpty) {
-            return Ok(0);
+        if self.unread.is_empty() && self.last_result != Some(DecoderResult::InputEmpty) {
+            let encoding = self.decoder.encoding().name();
+            return Err(io::Error::other(format!(
+                "it is not valid {encoding}; save it as UTF-8"
+            )));
         }
-        let encoding = self.decoder.encoding().name();
-        Err(io::Error::other(format!(
-            "it is not valid {encoding}; save it as UTF-8"
-        )))
+        Ok(self.buffer.get(self.unread.clone()).unwrap_or_default())
+    }
+
+    fn consume(&mut self, amount: usize) {
+        self.unread.start += amount;
+    }
+}
+
+impl<R: BufRead> Read for TextStream<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let length = self.fill_buf()?.read(out)?;
+        self.consume(length);
+        Ok(length)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufReader;
+
     use proptest::prelude::*;
 
     use super::*;
