@@ -141,6 +141,20 @@ fn a_type_survives_a_put_and_a_directory() {
         "echo '{' > out/part/text.json; bitacora import out --prefix b/",
         1,
     );
+    let script = "echo 1 > out/part/text.json; echo '{' > out/.bitacora-export.json
+        bitacora import out/part --prefix d/";
+    assert_contains(&run(node, script, 1), &["cannot read the content types"]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_stopped_export_waits_for_the_children_of_its_command() {
+    let cluster = Cluster::start(1, &[]);
+    let script = r#"bitacora put app/a 1; mkfifo started
+        echo 'trap "" TERM; echo > started; sleep 1; touch cleaned' > child
+        bitacora export app/ --dir out --follow -- sh -c 'sh child >/dev/null 2>&1 & wait' &
+        read line < started; kill $!; wait $! || true; test -f cleaned"#;
+    run(&cluster.nodes[0], script, 0);
 }
 
 #[test]

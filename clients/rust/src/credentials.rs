@@ -129,6 +129,13 @@ fn root_store(ca: &str) -> Result<RootCertStore, Error> {
     let mut root_store = RootCertStore::empty();
     // A caller may have read the file itself, or have joined several.
     let ca = ca.replace('\u{feff}', "");
+    let lines = ca.split(['\n', '\r']);
+    let mut uncommented = lines.filter(|line| !line.trim_start().starts_with('#'));
+    // The parser would skip such a certificate.
+    if uncommented.any(|line| line.rfind("-----BEGIN ").is_some_and(|at| at > 0)) {
+        let reason = "the CA has a space or other text before -----BEGIN; remove it";
+        return Err(Error::NotSent(reason.to_owned()));
+    }
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         root_store
             .add(certificate.map_err(|_| invalid_ca())?)
@@ -203,6 +210,15 @@ mod tests {
             let error = credentials.tls_config(true).err().unwrap().to_string();
             assert!(error.contains("bitacora secret ca"), "{error}");
             assert_eq!(format!("{credentials:?}"), "Credentials { .. }");
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_does_not_begin_its_line_is_refused() {
+        for before in ["  ", "-----END CERTIFICATE-----"] {
+            let ca = format!("{before}-----BEGIN CERTIFICATE-----\n");
+            let error = root_store(&ca).err().unwrap().to_string();
+            assert!(error.contains("before -----BEGIN"), "{error}");
         }
     }
 

@@ -98,7 +98,7 @@ impl EditArgs {
                 content_type: syntax.map(|syntax| syntax.content_type().to_owned()),
             });
         };
-        let Some(text) = item.value.clone() else {
+        let Some(text) = item.value.clone().filter(|text| !text.contains('\0')) else {
             return Err(CliError::Other(format!(
                 "the value of {key:?} is not text; use `bitacora get` and `bitacora put --file`"
             )));
@@ -246,8 +246,10 @@ fn keep_line_ends(old: &str, draft: &str) -> String {
     // Most editors end the last line, which would change a value such as `blue`.
     let is_unended = !old.is_empty() && !old.ends_with('\n');
     if is_unended && let Some(unended) = draft.strip_suffix('\n') {
-        let without_return = unended.strip_suffix('\r').filter(|_| !old.ends_with('\r'));
-        draft = without_return.unwrap_or(unended);
+        draft = unended;
+        if !old.ends_with('\r') {
+            draft = draft.strip_suffix('\r').unwrap_or(draft);
+        }
     }
 
     // Where the old lines end in both ways, only those that had a carriage return keep it.

@@ -6,6 +6,7 @@ use bitacora_api_types::Receipt;
 use bitacora_client::{Method, Request};
 use bitacora_types::Key;
 
+use super::confirm::confirm;
 use super::error::CliError;
 use super::exit::Exit;
 use super::kv::WriteArgs;
@@ -39,8 +40,8 @@ pub async fn erase(EraseArgs { key, yes, write }: EraseArgs) -> Result<Exit, Cli
             return Err(CliError::Usage(reason.to_owned()));
         }
         exit = print_limits(&key, &write).await?;
-        if !yes && !output::ask(&format!("Erase the former values of {name:?} for ever?"))? {
-            return Err(CliError::Other("cancelled: nothing was erased".to_owned()));
+        if !yes {
+            confirm(&format!("Erase the former values of {name:?} for ever?"))?;
         }
     }
     let request = Request::new(Method::DELETE, history_path(&key)?);

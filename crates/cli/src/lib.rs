@@ -19,6 +19,7 @@ pub mod exit;
 pub mod export;
 pub mod fault;
 pub mod import;
+mod job;
 pub mod kv;
 pub mod lease;
 pub mod lock;

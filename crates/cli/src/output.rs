@@ -222,9 +222,11 @@ pub fn with_invocation_path(text: &str) -> String {
 }
 
 fn replace_binary_name(text: &str, program: &str) -> String {
+    if program.is_empty() {
+        return text.to_owned();
+    }
     let quoted = ShellCommand::new("").arg(program);
-    let quoted = quoted.line().filter(|_| !program.is_empty());
-    let program = quoted.map_or("bitacora", str::trim_start);
+    let program = quoted.line().map_or("bitacora", str::trim_start);
     let mut parts = text.split("bitacora ");
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {

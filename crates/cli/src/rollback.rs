@@ -247,7 +247,8 @@ impl RollbackArgs {
             self.apply_in_batches(&mut writer, plan, &copy).await?;
         }
 
-        let (summary, record) = (writer.summary, writer.only_record());
+        let summary = writer.summary;
+        let record = writer.only_record();
         drop(writer);
         summary.print(
             self.client.output,

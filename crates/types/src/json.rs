@@ -12,7 +12,7 @@ pub struct JsonError(String);
 impl JsonError {
     /// The parser's error for `json`. It also names a habit that other formats allow.
     pub fn new(error: &serde_json::Error, json: &[u8]) -> Self {
-        match habit(error, json).filter(|_| error.is_syntax()) {
+        match habit(error, json) {
             Some(habit) => Self(format!("{error}: JSON allows no {habit}")),
             None => Self(error.to_string()),
         }
@@ -27,6 +27,9 @@ impl From<TextError> for JsonError {
 
 /// What is at the place of an error.
 fn habit(error: &serde_json::Error, json: &[u8]) -> Option<&'static str> {
+    if !error.is_syntax() {
+        return None;
+    }
     let lines = json.split_inclusive(|byte| *byte == b'\n');
     let earlier = lines.take(error.line().checked_sub(1)?);
     let offset = earlier.map(<[u8]>::len).sum::<usize>() + error.column().checked_sub(1)?;

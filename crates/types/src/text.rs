@@ -28,7 +28,7 @@ pub enum TextError {
 /// # Errors
 /// The bytes are not valid in their encoding, or have a zero, which no format of text allows.
 pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    // `decode` would first replace each invalid byte, which takes a hundred times as long.
+    // `decode` would first replace each invalid byte, which is slow for binary input.
     let (encoding, mark_len) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
     let content = bytes.get(mark_len..).unwrap_or_default();
     let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(content) else {

@@ -4,11 +4,11 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use bitacora_os::process::{Termination, kill_tree};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
 use super::outage::REMINDER_INTERVAL;
+use crate::job::Job;
 use crate::output;
 
 /// A command that takes longer is reported, because no file changes meanwhile.
@@ -18,7 +18,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the process of a run that is cancelled, so that it can be stopped.
 #[derive(Default)]
-pub(super) struct Runner(Option<Child>);
+pub(super) struct Runner {
+    child: Option<Child>,
+    runs: u64,
+}
 
 impl Runner {
     /// Runs a program to its end. Cancel-safe.
@@ -28,11 +31,13 @@ impl Runner {
         arguments: &[String],
         is_following: bool,
     ) -> io::Result<ExitStatus> {
+        self.runs += 1;
         let child = Command::new(program)
             .args(arguments)
+            .env(self.marker(), "1")
             .kill_on_drop(true)
             .spawn()?;
-        let child = self.0.insert(child);
+        let child = self.child.insert(child);
         let started = Instant::now();
         let mut patience = SLOW_AFTER;
         loop {
@@ -50,14 +55,31 @@ impl Runner {
         }
     }
 
-    /// Ends the program, if it still runs.
+    /// Differs for each run, because an earlier one may have started a server that should stay.
+    fn marker(&self) -> String {
+        format!("_BITACORA_EXPORT_{}_{}", std::process::id(), self.runs)
+    }
+
+    /// If the program still runs, ends it and all that it has started.
     pub(super) async fn stop(self) {
-        let Some(mut child) = self.0 else { return };
+        let marker = self.marker();
+        let Some(mut child) = self.child else { return };
         let Some(pid) = child.id() else { return };
-        // A signal fails only if the process has just ended, or belongs to another user.
-        let _ = kill_tree(pid, Termination::Terminate);
-        if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
-            let _ = kill_tree(pid, Termination::Kill);
+        let mut job = Job {
+            pid: Some(pid),
+            group: None,
+            marker,
+        };
+        job.terminate();
+        let ended = async {
+            // The status of a stopped command does not matter.
+            let _ = child.wait().await;
+            // Another process may get this id now.
+            job.pid = None;
+            job.wait_for_orphans().await;
+        };
+        if timeout(STOP_TIMEOUT, ended).await.is_err() {
+            job.kill();
         }
     }
 }

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -16,6 +17,7 @@ use bitacora_os::file_access::copy_access;
 use bitacora_types::{VALUE_MAX_BYTES, decode_stream};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
+use rustix::path::Arg;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -292,7 +294,8 @@ fn open_directory(parent: &File, name: &str) -> Result<File, Errno> {
     openat(parent, name, flags, Mode::empty()).map(File::from)
 }
 
-fn open_file(parent: &File, name: &str) -> Result<File, Errno> {
+/// Opens a file for reading, unless it is a link.
+pub(crate) fn open_file(parent: impl AsFd, name: impl Arg) -> Result<File, Errno> {
     // Without `NONBLOCK`, opening a named pipe would wait for its writer.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     openat(parent, name, flags, Mode::empty()).map(File::from)

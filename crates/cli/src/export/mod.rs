@@ -18,7 +18,7 @@ use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::{Key, LeaseId, Value, format_duration, parse_path};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::directory::{MANIFEST_NAME, Manifest};
+pub(crate) use self::directory::{MANIFEST_NAME, Manifest, open_file};
 use super::error::CliError;
 use super::exit::{Exit, run_until_signal};
 use super::kv::{AT_HELP, format_key};

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,13 +14,14 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_types::{Key, Syntax, VALUE_FILE_MAX_BYTES, Value, read_bytes};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::CWD;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Source;
-use super::walk::{Entries, Found, walk};
+use super::manifests::read_types;
+use super::walk::{Found, walk};
 use crate::error::CliError;
-use crate::export::{KeyLine, MANIFEST_NAME, Manifest};
+use crate::export::{KeyLine, open_file};
 use crate::output::{self, escape};
 use crate::reconcile::Filter;
 use crate::spool::Spool;
@@ -67,6 +68,7 @@ pub(super) fn read(
             ))
         })
     };
+    let entries = list()?;
     let mut reader = Reader {
         directory,
         invalid_syntax,
@@ -79,12 +81,10 @@ pub(super) fn read(
             skipped: SkippedKeys::default(),
             skipped_files: 0,
         },
-        exported_types: BTreeMap::new(),
+        exported_types: read_types(&root, prefix, &entries)?,
         versions: Vec::new(),
         errors: 0,
     };
-    let entries = list()?;
-    reader.read_manifests(&root, &entries);
     for (key, found) in &entries {
         reader.add(key, found)?;
     }
@@ -105,6 +105,7 @@ pub(super) fn read(
         .filter(is_visible)
         .ne(entries.iter().filter(is_visible))
         || !reader.versions.iter().all(is_unchanged)
+        || read_types(&root, prefix, &entries)? != reader.exported_types
     {
         return Err(CliError::Other(format!(
             "{name} has changed while it was read, so nothing was imported. Repeat the import"
@@ -122,14 +123,9 @@ struct Version {
     hash: u128,
 }
 
-fn open(path: &Path) -> io::Result<File> {
-    // A link or a named pipe may have taken its place since the listing.
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
-}
-
 fn read_file(path: &Path) -> io::Result<(Vec<u8>, Version)> {
-    let file = open(path)?;
+    // A link or a named pipe may have taken its place since the listing.
+    let file = open_file(CWD, path)?;
     let metadata = file.metadata()?;
     let bytes = read_bytes(file, VALUE_FILE_MAX_BYTES)?;
     let version = Version {
@@ -152,39 +148,6 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads those in the directory, and that of an export of which the directory is a part.
-    fn read_manifests(&mut self, root: &Path, entries: &Entries) {
-        let prefix = self.source.prefix.clone();
-        let outer = root.ancestors().skip(1).find_map(|parent| {
-            let manifest = open(&parent.join(MANIFEST_NAME)).and_then(Manifest::read);
-            Some((manifest.ok()?, root.strip_prefix(parent).ok()?))
-        });
-        if let Some((manifest, part)) = outer {
-            self.add_types(manifest, &format!("{}/", part.display()), &prefix);
-        }
-        for (key, found) in entries {
-            let Found::Manifest(path) = found else {
-                continue;
-            };
-            let name = String::from_utf8_lossy(key);
-            let prefix = name.strip_suffix(MANIFEST_NAME).unwrap_or_default();
-            match open(path).and_then(Manifest::read) {
-                Ok(manifest) => self.add_types(manifest, "", prefix),
-                Err(error) => self.report_error(key, &error.to_string()),
-            }
-        }
-    }
-
-    /// The files of the manifest whose paths begin with `part` become the keys with `prefix`.
-    fn add_types(&mut self, manifest: Manifest, part: &str, prefix: &str) {
-        for (path, content_type) in manifest.content_types {
-            if let Some(name) = path.as_str().strip_prefix(part) {
-                self.exported_types
-                    .insert(format!("{prefix}{name}"), content_type);
-            }
-        }
-    }
-
     fn add(&mut self, key: &[u8], found: &'a Found) -> Result<(), CliError> {
         match found {
             Found::File(path) => {

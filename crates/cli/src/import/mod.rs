@@ -5,6 +5,7 @@
 
 mod directory;
 mod export_file;
+mod manifests;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -199,7 +200,8 @@ impl ImportArgs {
         } else {
             writer.write_in_batches(plan).await
         };
-        let (summary, record) = (writer.summary, writer.only_record());
+        let summary = writer.summary;
+        let record = writer.only_record();
         drop(writer);
         if let Err(error) = written {
             output::print_stderr(&format!(

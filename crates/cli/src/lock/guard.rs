@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use bitacora_os::process::own_program;
 
-use super::job::Job;
+use crate::job::Job;
 
 /// The first argument of the guard's command line. It is not a command for users.
 pub const ARGUMENT: &str = "lock-guard";

@@ -1,7 +1,6 @@
 //! `bitacora lock`: runs a command while holding a lock.
 
 pub mod guard;
-mod job;
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -15,9 +14,9 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use self::guard::Guard;
-use self::job::Job;
 use super::error::CliError;
 use super::exit::{Exit, run_until_signal};
+use super::job::Job;
 use super::options::{ClientArgs, parse_duration_within};
 
 /// How long the children of a command may clean up after a signal has ended it.

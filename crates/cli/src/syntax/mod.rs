@@ -20,27 +20,30 @@ pub(crate) fn check(syntax: Syntax, bytes: &[u8]) -> Result<Cow<'_, [u8]>, Strin
         let limit = ValidationError::ValueTooLong(clean.len());
         return Err(format!("too large: {limit}"));
     }
-    let separators = match syntax {
-        Syntax::Json => "",
-        Syntax::Yaml => ",[{",
-        Syntax::Toml => ",[{.",
+    let text = || decode_text(&clean).map_err(|error| invalid(&error));
+    let checked = match syntax {
+        Syntax::Json => check_json(&clean).map_err(|error| error.to_string()),
+        Syntax::Yaml => {
+            limit_separators(&clean, ",[{")?;
+            yaml::check(&text()?)
+        }
+        Syntax::Toml => {
+            limit_separators(&clean, ",[{.")?;
+            check_toml(&text()?)
+        }
     };
-    let mut found = clean
-        .iter()
-        .filter(|byte| separators.as_bytes().contains(byte));
-    if found.nth(SEPARATORS_MAX).is_some() {
+    checked.map_err(|reason| invalid(&reason))?;
+    Ok(clean)
+}
+
+fn limit_separators(document: &[u8], separators: &str) -> Result<(), String> {
+    let is_separator = |byte: &&u8| separators.as_bytes().contains(byte);
+    if document.iter().filter(is_separator).count() > SEPARATORS_MAX {
         return Err(format!(
             "too large to check: it has more than {SEPARATORS_MAX} of the characters {separators}"
         ));
     }
-    let text = || decode_text(&clean).map_err(|error| error.to_string());
-    let checked = match syntax {
-        Syntax::Json => check_json(&clean).map_err(|error| error.to_string()),
-        Syntax::Yaml => text().and_then(|text| yaml::check(&text)),
-        Syntax::Toml => text().and_then(|text| check_toml(&text)),
-    };
-    checked.map_err(|reason| invalid(&reason))?;
-    Ok(clean)
+    Ok(())
 }
 
 fn check_toml(text: &str) -> Result<(), String> {

@@ -70,11 +70,12 @@ pub(super) fn typed_value(
         let typing = Typing::keep_or_refuse(&value);
         return Ok((value, typing));
     }
-    let Some(syntax) = Syntax::from_content_type(content_type).filter(|_| !is_exact) else {
-        return Ok((
-            Value::with_content_type(bytes, content_type)?,
-            Typing::Exact,
-        ));
+    let syntax = match Syntax::from_content_type(content_type) {
+        Some(syntax) if !is_exact => syntax,
+        _ => {
+            let value = Value::with_content_type(bytes, content_type)?;
+            return Ok((value, Typing::Exact));
+        }
     };
 
     let not_json = |reason| {

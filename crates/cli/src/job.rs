@@ -1,4 +1,4 @@
-//! The processes of a command that runs under a lock.
+//! The processes of a command that `lock` or `export` runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,20 +12,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A command and all that it has started. Each field finds processes that the others miss.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Job {
+pub(crate) struct Job {
     /// The process of the command, while it runs.
-    pub(super) pid: Option<u32>,
+    pub(crate) pid: Option<u32>,
     /// Its process group, if it has one of its own.
-    pub(super) group: Option<u32>,
+    pub(crate) group: Option<u32>,
     /// The name of an environment variable that only these processes have. They keep it when they
     /// lose their parent or leave their group.
-    pub(super) marker: String,
+    pub(crate) marker: String,
 }
 
 // A signal fails if its process has just ended, or belongs to another user. Nothing helps then.
 impl Job {
     /// Asks the command to end.
-    pub(super) fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         if let Some(group) = self.group {
             let _ = kill_group(group, Termination::Terminate);
         } else if let Some(pid) = self.pid {
@@ -34,7 +34,7 @@ impl Job {
     }
 
     /// Kills all processes.
-    pub(super) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         // The tree is first, because it falls apart when the group dies.
         if let Some(pid) = self.pid {
             let _ = kill_tree(pid, Termination::Kill);
@@ -59,7 +59,7 @@ impl Job {
     }
 
     /// Waits until the processes that the command has left behind are gone. Cancel-safe.
-    pub(super) async fn wait_for_orphans(&self) {
+    pub(crate) async fn wait_for_orphans(&self) {
         while self.group.is_some_and(group_exists)
             || !processes_with_variable(&self.marker).is_empty()
         {
