@@ -158,6 +158,23 @@ fn a_stopped_export_waits_for_the_children_of_its_command() {
 }
 
 #[test]
+fn a_followed_export_reads_a_named_pipe_only_once() {
+    let cluster = Cluster::start(1, &[]);
+    let script = "bitacora put app/a 1; mkfifo token done; echo > token &
+        BITACORA_TOKEN_FILE=token bitacora export app/ --dir out --follow -- sh -c 'echo > done' &
+        read line < done; bitacora put app/a 2; read line < done; kill $!; test $(cat out/a) = 2";
+    run(&cluster.nodes[0], script, 0);
+}
+
+#[test]
+fn a_delete_of_large_values_prints_a_command_that_brings_them_back() {
+    let cluster = Cluster::start(1, &[]);
+    let script = "head -c 1400000 /dev/zero > big
+        for n in 1 2 3; do bitacora put app/$n --file big; done; bitacora del --prefix app/";
+    assert_contains(&run(&cluster.nodes[0], script, 0), &[" rollback --to "]);
+}
+
+#[test]
 fn links_that_multiply_are_refused_and_an_exclusion_accepts_a_skipped_file() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

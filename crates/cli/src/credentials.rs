@@ -54,6 +54,17 @@ pub(super) fn config_dir() -> Option<PathBuf> {
     Some(base.join("bitacora"))
 }
 
+/// Whether a file with credentials is a pipe or the like. Reading it again may block for ever.
+pub(super) fn has_one_time_source() -> bool {
+    let names = [
+        "BITACORA_TOKEN_FILE",
+        "BITACORA_CA_FILE",
+        CLUSTER_SECRET_ENV,
+    ];
+    let mut paths = names.into_iter().filter_map(path_from_env);
+    paths.any(|path| path.metadata().is_ok_and(|found| !found.is_file()))
+}
+
 /// The path in an environment variable. An empty one counts as not set.
 fn path_from_env(name: &str) -> Option<PathBuf> {
     var_os(name)

@@ -1,7 +1,7 @@
 //! `bitacora del`.
 
-use bitacora_api_types::{OperationResult, Receipt};
-use bitacora_client::{Method, Request};
+use bitacora_api_types::{ErrorCode, OperationResult, Receipt};
+use bitacora_client::{Error, Method, Request};
 use bitacora_types::{Key, parse_index};
 use serde_json::json;
 
@@ -11,8 +11,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::export::KeyReader;
 use super::kv::{
-    ATOMIC_KEYS_MAX, WriteArgs, checked_key_path, describe_receipt, etag, format_key, json_request,
-    parse_prefix,
+    WriteArgs, checked_key_path, describe_receipt, etag, format_key, json_request, parse_prefix,
 };
 use super::output::{self, OutputFormat, Stream, count};
 
@@ -79,12 +78,27 @@ async fn delete_prefix(args: &DelArgs) -> Result<Exit, CliError> {
     let Some(receipt) = receipt else {
         return Ok(Exit::Ok);
     };
-    match deleted_count(&receipt) {
-        Some(0) => {}
-        Some(keys) if keys > ATOMIC_KEYS_MAX as u64 => print_rollback_hint(args, &receipt),
-        Some(_) | None => args.write.client.print_undo_hint(receipt.index),
+    if deleted_count(&receipt) == Some(0) {
+        return Ok(Exit::Ok);
+    }
+    if is_undo_refused(args, receipt.index).await {
+        print_rollback_hint(args, &receipt);
+    } else {
+        args.write.client.print_undo_hint(receipt.index);
     }
     Ok(Exit::Ok)
+}
+
+/// Only the node knows the sizes of the deleted values.
+async fn is_undo_refused(args: &DelArgs, index: u64) -> bool {
+    let Ok(client) = args.write.client.client() else {
+        return false;
+    };
+    let dry_run = Request::new(Method::POST, format!("/v1/log/{index}/undo"))
+        .query("dry_run", Some(true))
+        .timeout(args.write.client.timeout);
+    let planned = client.send(&dry_run).await;
+    matches!(planned, Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::UndoRefused)
 }
 
 /// Prints the command that brings back the keys of a delete that is too large for an undo.

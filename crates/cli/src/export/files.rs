@@ -18,7 +18,7 @@ use super::command::Runner;
 use super::directory::{Directory, Found, MANIFEST_NAME, RelativePath};
 use super::outage::Outage;
 use super::{ExportArgs, KeyLine, KeyReader};
-use crate::credentials::resolve_urls_and_credentials;
+use crate::credentials::{has_one_time_source, resolve_urls_and_credentials};
 use crate::error::CliError;
 use crate::exit::{Exit, run_until_signal};
 use crate::kv::format_key;
@@ -158,9 +158,12 @@ impl Exporter<'_> {
 
     /// Takes the token and the CA that a new command would use, because both are rotated.
     fn reload_credentials(&mut self) -> Result<(), bitacora_client::Error> {
+        if has_one_time_source() {
+            return Ok(());
+        }
         let args = &self.args.client;
         let (_, credentials) = resolve_urls_and_credentials(&self.named_urls)?;
-        // A file is empty while it is rewritten, and a pipe after it has been read once.
+        // A file is empty while it is rewritten.
         let is_complete = [&credentials.token, &credentials.ca]
             .into_iter()
             .flatten()

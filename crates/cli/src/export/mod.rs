@@ -307,6 +307,11 @@ impl<'a> KeyReader<'a> {
         &self.cluster_id
     }
 
+    /// The index of its keys. Call [`Self::next`] first.
+    pub(super) const fn index(&self) -> u64 {
+        self.index
+    }
+
     /// The header for an export of these keys. Call [`Self::next`] first.
     pub(super) fn header(&self, prefix: String) -> Header {
         Header {
