@@ -16,9 +16,9 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, Maker, NewToken,
-    Precondition, Principal, Proposal, Retention, SparedCutoffs, Timing, TokenChange, TokenExpiry,
-    Typing, UnsupportedFormat, decode_proposal, encode_proposal,
+    Annotation, Command, Cutoff, DecodeError, Expiry, Forget, Format, HistoryLimit, KeyGroup,
+    Maker, NewToken, Precondition, Principal, Proposal, Retention, SparedCutoffs, Timing,
+    TokenChange, TokenExpiry, Typing, UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -504,6 +504,7 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         .chain(golden_key_history())
         .chain(golden_suspensions())
         .chain(golden_timings())
+        .chain(golden_pasts())
 }
 
 /// Format 15.
@@ -567,6 +568,30 @@ fn golden_timings() -> [(&'static str, Proposal); 2] {
     ]
 }
 
+/// Format 16.
+fn golden_pasts() -> [(&'static str, Proposal); 2] {
+    let forget = Command::Forget(Forget {
+        group: KeyGroup::LargeEarlier,
+        keys: vec![key("a"), key("b")],
+    });
+    let unchanged = Condition {
+        keys: (&key("a")).into(),
+        relation: Relation::Equal,
+        operand: Operand::Unchanged {
+            modify_index: 0,
+            read_at: Index::new(1),
+        },
+    };
+    let txn = Command::Txn(Txn {
+        conditions: vec![unchanged],
+        ..Vec::new().into()
+    });
+    [
+        ("proposal-forget.bin", proposal(forget)),
+        ("proposal-unchanged.bin", proposal(txn)),
+    ]
+}
+
 fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
     [
         golden_proposals(),
@@ -604,7 +629,10 @@ fn snapshots_match_the_golden_files() {
     let declared = state_after(golden_declarations().into_iter());
     let retained = state_after([golden_retention()].into_iter());
     let timed = state_after(golden_timings().into_iter());
+    let life = [put, delete].map(|write| ("", write(Precondition::None)));
+    let deleted = state_after(golden_pasts().into_iter().chain(life));
     let cases = [
+        ("snapshot-deleted.bin", &deleted, &b""[..]),
         ("snapshot-timed.bin", &timed, &b""[..]),
         ("snapshot-retention.bin", &retained, &b""[..]),
         ("snapshot.bin", &full, b"extra"),

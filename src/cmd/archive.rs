@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bitacora_backups::{
     Access, Alternative, Error, HashCheck, Loaded, Loader, Progress, Replayed, Selection, Source,
-    Target,
+    Target, Unread,
 };
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::{Exit, run_until_signal};
@@ -18,8 +18,9 @@ use bitacora_os::clock::rfc3339;
 use bitacora_os::{Os, process};
 use bitacora_state::snapshot::{self, HistorySummary};
 use bitacora_tasks::{StopToken, Tasks};
-use bitacora_types::{Index, ShellCommand, parse_size, whole_ms};
+use bitacora_types::{Index, Key, ShellCommand, parse_size, whole_ms};
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
+use itertools::Itertools;
 use serde_json::{Value as Json, json};
 
 use super::serve::memory_max_bytes;
@@ -74,6 +75,10 @@ pub(super) struct SelectionArgs {
     /// Take this head of a folder that several clusters have used. The first digits are enough
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     head: Option<String>,
+    /// Do not repeat the erasures and the revocations that follow --to, because they were a mistake
+    /// or an attack. The erased values and the revoked tokens return
+    #[arg(long, requires = "to")]
+    ignore_later_removals: bool,
 }
 
 fn parse_target(text: &str) -> Result<Target, String> {
@@ -100,6 +105,7 @@ impl SelectionArgs {
         };
         let source = Source::open(location, &selection, access, &output::print_stderr);
         let mut source = source.map_err(|error| cli_error_for(error, target))?;
+        source.repeats_removals = !self.ignore_later_removals;
         let bar = progress::Progress::bytes("verifying", source.length);
         source.reader = Box::new(bar.wrap_read(source.reader));
         Ok(source)
@@ -116,7 +122,7 @@ pub(super) fn load(
     let mut reported_entries = 0;
     let loader = Loader {
         data_dir,
-        table_bytes: LogConfig::table_bytes_within(memory_bytes()),
+        table_bytes: table_bytes(),
         hash_check,
         progress: &mut |step| match step {
             // Warn early, because the loading itself may exceed the memory limit.
@@ -138,6 +144,11 @@ pub(super) fn load(
     warn_if_oversized(loaded.state.current().estimated_bytes(), state_max_bytes());
     let index = loaded.restored_index(Os::system().clock.wall_unix_ms());
     Ok((loaded, index.map_err(|error| cli_error(error.into()))?))
+}
+
+/// The size of the tables that a node would have in this environment.
+pub(super) fn table_bytes() -> u64 {
+    LogConfig::table_bytes_within(memory_bytes())
 }
 
 /// The limit on the index that a node would have in this environment.
@@ -258,6 +269,54 @@ pub(super) fn describe_segments(loaded: &Loaded) -> Option<Description> {
         "last_index": last.get(), "last_unix_ms": last_unix_ms,
     });
     Some(Description { text, json })
+}
+
+/// The later erasures and revocations that a restore repeats.
+pub(super) fn describe_removals(loaded: &Loaded) -> Description {
+    let name = |key: &Key| key.to_string_lossy().into_owned();
+    let erased: Vec<_> = loaded
+        .removals
+        .erased
+        .iter()
+        .map(|it| name(&it.key))
+        .collect();
+    let left_out: Vec<_> = loaded.left_out_keys().map(name).collect();
+    let revoked: Vec<_> = loaded.revoked_tokens().map(str::to_owned).collect();
+    let mut lines = Vec::new();
+    for (label, names, why) in [
+        (
+            "erased    ",
+            &erased,
+            "their former values were erased later",
+        ),
+        (
+            "left out  ",
+            &left_out,
+            "their values at this point were erased later",
+        ),
+        (
+            "revoked   ",
+            &revoked,
+            "these tokens were revoked or rotated later, or have expired",
+        ),
+    ] {
+        if !names.is_empty() {
+            let names = names.iter().map(|name| format!("{name:?}")).join(", ");
+            lines.push(format!("{label} {names}: {why}"));
+        }
+    }
+    for Unread { after, reason } in &loaded.unread {
+        lines.push(format!(
+            "warning    erasures and revocations after index {after} may be missing: {reason}"
+        ));
+    }
+    let unread_after = loaded.unread.iter().map(|unread| unread.after).min();
+    Description {
+        text: lines.join("\n"),
+        json: json!({
+            "erased": erased, "left_out": left_out, "revoked": revoked, "unread_after": unread_after,
+        }),
+    }
 }
 
 /// Lists what a folder offers, with the command that takes each.

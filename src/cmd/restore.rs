@@ -24,7 +24,8 @@ use bitacora_types::{Index, NodeName, NodeUrl, ShellCommand};
 use serde_json::{Map, Value as Json, json};
 
 use super::archive::{
-    self, KeyArgs, SelectionArgs, describe_history, describe_import, describe_segments,
+    self, KeyArgs, SelectionArgs, describe_history, describe_import, describe_removals,
+    describe_segments,
 };
 use crate::node::{LOCK_FILE, LOG_DIR};
 
@@ -181,6 +182,11 @@ fn describe_origin(loaded: &Loaded) -> (String, Map<String, Json>) {
     };
     text = format!("{text}\nlast write {time}");
     fields.insert("last_unix_ms".to_owned(), json!(last_unix_ms));
+    let removals = describe_removals(loaded);
+    if !removals.text.is_empty() {
+        text = format!("{text}\n{}", removals.text);
+    }
+    fields.insert("later".to_owned(), removals.json);
     (text, fields)
 }
 
@@ -190,14 +196,14 @@ fn print_result(args: &RestoreArgs, loaded: &Loaded, identity: &Identity, index:
     let name = &args.node_id;
     let url = &args.advertise;
     let view = loaded.state.current();
-    let keys = view.len();
+    let keys = view.len() - loaded.left_out_keys().count();
     let last = loaded.last().index.get();
     let (origin, fields) = describe_origin(loaded);
     if args.output == OutputFormat::Json {
         let tokens: Vec<_> = if loaded.drops_tokens {
             Vec::new()
         } else {
-            tokens(view).map(|token| token.name.as_str()).collect()
+            tokens(loaded).map(|token| token.name.as_str()).collect()
         };
         let mut document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
@@ -228,16 +234,16 @@ fn print_result(args: &RestoreArgs, loaded: &Loaded, identity: &Identity, index:
     ));
 }
 
-/// The tokens of a state, without the rights of certificates, which are always restored.
-fn tokens(view: &StateView) -> impl Iterator<Item = &Token> {
-    view.tokens()
+/// The tokens that were not revoked later, without the rights of certificates.
+fn tokens(loaded: &Loaded) -> impl Iterator<Item = &Token> {
+    let all = loaded.state.current().tokens();
+    all.filter(|(id, _)| !loaded.removals.revoked.contains(id))
         .map(|(_, token)| &**token)
         .filter(|token| !token.name.is_certificate())
 }
 
 fn describe_tokens(loaded: &Loaded) -> String {
-    let view = loaded.state.current();
-    let count = tokens(view).count();
+    let count = tokens(loaded).count();
     if count == 0 {
         return String::new();
     }
@@ -245,12 +251,12 @@ fn describe_tokens(loaded: &Loaded) -> String {
         return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
     }
     let expiry = |token: &Token| output::or_dash(token.expires_unix_ms().map(output::format_utc));
-    let rows: Vec<_> = tokens(view)
+    let rows: Vec<_> = tokens(loaded)
         .map(|token| vec![token.name.to_string(), expiry(token)])
         .collect();
     format!(
         "\nThese tokens are restored:\n{}\n\
-         Warning: a token that was revoked or rotated after the backup is valid again. Revoke it \
+         Warning: if one of them was revoked or rotated later, it is valid again. Revoke it \
          again, or restore with --drop-tokens.\n",
         output::format_table(&["NAME", "EXPIRES"], &rows)
     )

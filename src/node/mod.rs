@@ -147,7 +147,7 @@ enum Interruption {
 
 /// How the start of a node has ended.
 enum Started {
-    Running(RunningNode),
+    Running(Box<RunningNode>),
     /// Its data is corrupt, and the next start quarantines it.
     MustRestart(RestartReason),
 }
@@ -160,7 +160,7 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
     // `start` is safe to cancel: the node has not promised anything yet.
     let exit = tokio::select! {
         started = node.start() => match started {
-            Ok(Started::Running(running)) => return run_until_interrupted(&node, running, stop).await,
+            Ok(Started::Running(running)) => return run_until_interrupted(&node, *running, stop).await,
             Ok(Started::MustRestart(reason)) => Ok(node.announce_restart(reason)),
             Err(error) => Err(error),
         },
@@ -480,11 +480,11 @@ impl Node {
         }
 
         Self::initialize_consensus(&consensus).await?;
-        Ok(Started::Running(RunningNode {
+        Ok(Started::Running(Box::new(RunningNode {
             consensus,
             store: store.clone(),
             log,
-        }))
+        })))
     }
 
     /// Quarantines the data if an earlier run has scheduled that.
@@ -752,6 +752,8 @@ impl Node {
         if let Some(path) = &self.config.journal {
             store.spawn_journal_task(path.clone(), &self.tasks);
         }
+        let quarantine_dir = self.config.node.data_dir.join(quarantine::DIRECTORY);
+        store.spawn_erasure_task(quarantine_dir, &self.tasks);
         store
     }
 

@@ -9,7 +9,8 @@ use std::io;
 use std::path::Path;
 
 use bitacora_backups::{
-    Access, Alternative, Error, Folder, HashCheck, Loader, Progress, Selection, Source,
+    Access, Alternative, Error, Folder, HashCheck, Loaded, Loader, Progress, Selection, Source,
+    Unread,
 };
 use bitacora_config::{Config, Location};
 use bitacora_consensus::archive::RestoreTarget;
@@ -21,6 +22,7 @@ use bitacora_os::disk::{self, Disk};
 use bitacora_peer::BoxFuture;
 use bitacora_tables::STATE_DIR;
 use bitacora_tasks::StopToken;
+use bitacora_types::Key;
 use itertools::Itertools;
 
 use super::shared_directory::{Origin, SharedDirectory};
@@ -236,6 +238,7 @@ impl RestoreFrom<'_> {
             last_time = loaded.state.current().history_end_unix_ms().map(rfc3339),
             "{file} is good"
         );
+        log_removals(&loaded);
 
         let target = RestoreTarget {
             log_dir: &data_dir.join(LOG_DIR),
@@ -265,6 +268,25 @@ fn advise(error: &(dyn StdError + 'static)) -> String {
             format!("{error}{}", offers.join(""))
         }
         _ => error.to_string(),
+    }
+}
+
+/// Names what the restore does not bring back.
+fn log_removals(loaded: &Loaded) {
+    if !loaded.removals.is_empty() {
+        let left_out = loaded.left_out_keys().map(Key::to_string_lossy).join(", ");
+        tracing::warn!(
+            event = "restoring",
+            erased_keys = loaded.removals.erased.len(),
+            left_out,
+            revoked = loaded.revoked_tokens().join(", "),
+            "the later erasures and revocations are repeated"
+        );
+    }
+    for Unread { after, reason } in &loaded.unread {
+        warn(&format!(
+            "erasures and revocations after index {after} may be missing: {reason}"
+        ));
     }
 }
 

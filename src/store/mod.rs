@@ -11,7 +11,8 @@
 mod admission;
 mod blocking;
 mod credentials;
-pub mod error;
+pub mod erasure;
+mod error;
 mod journal;
 mod leases;
 mod locks;
@@ -78,6 +79,7 @@ pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
 pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};
 
+use self::erasure::JournalErasures;
 use self::leases::LeaseDeadlines;
 use self::subscriptions::Registry;
 use self::writers::Writers;
@@ -105,6 +107,8 @@ struct Inner {
     me: NodeName,
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
+    /// `None` without a journal.
+    journal_erasures: Mutex<Option<JournalErasures>>,
     writers: Mutex<Writers>,
     /// Lets only one large preload run at a time. Its memory is not known in advance, because it
     /// may delete the whole index from a copy of the state.
@@ -170,6 +174,7 @@ impl Store {
             me,
             leases: Arc::default(),
             subscriptions: Mutex::default(),
+            journal_erasures: Mutex::default(),
         };
         Self {
             inner: Arc::new(inner),

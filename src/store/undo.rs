@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bitacora_admission::{Budget, Permit};
 use bitacora_state::command::txn::{
-    Condition, Field, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
+    Condition, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{Command, Denied, Expiry, Typing};
 use bitacora_state::{
@@ -20,7 +20,7 @@ use super::error::{LeaseConflict, StoreError, UndoError};
 /// Each key takes a condition and an operation, of which a transaction has 4096.
 const KEYS_MAX: usize = 2048;
 /// The size of that condition and that operation, without the key and the value.
-const KEY_OVERHEAD_BYTES: usize = 48;
+const KEY_OVERHEAD_BYTES: usize = 56;
 /// A suggested `rollback` command lists at most this many keys. It selects more by their prefix.
 const NAMED_KEYS_MAX: usize = 20;
 
@@ -35,6 +35,8 @@ fn printable_start(bytes: &[u8]) -> &str {
 /// The transaction that reverts a record.
 pub struct Undo {
     index: Index,
+    /// The last entry that the plan has seen.
+    read_at: Index,
     pub reverts: Vec<Revert>,
     _permit: Option<Permit>,
 }
@@ -80,17 +82,20 @@ impl Revert {
         }
     }
 
-    /// The condition that nobody has changed the key since the undo was planned.
-    fn is_unchanged(&self) -> Condition {
+    /// The condition that nobody has changed or erased the key since the undo was planned.
+    fn is_unchanged(&self, read_at: Index) -> Condition {
         // The index of a missing key is 0.
-        let index = self
+        let modify_index = self
             .current
             .as_ref()
             .map_or(0, |entry| entry.metadata().modify_index.get());
         Condition {
             keys: (&self.key).into(),
             relation: Relation::Equal,
-            operand: Operand::Number(Field::ModifyIndex, index),
+            operand: Operand::Unchanged {
+                modify_index,
+                read_at,
+            },
         }
     }
 }
@@ -101,6 +106,7 @@ impl Undo {
     pub const fn refused(index: Index) -> Self {
         Self {
             index,
+            read_at: index,
             reverts: Vec::new(),
             _permit: None,
         }
@@ -110,7 +116,11 @@ impl Undo {
     pub fn command(&self) -> Command {
         Command::Txn(Txn {
             kind: TxnKind::Undo(self.index),
-            conditions: self.reverts.iter().map(Revert::is_unchanged).collect(),
+            conditions: self
+                .reverts
+                .iter()
+                .map(|revert| revert.is_unchanged(self.read_at))
+                .collect(),
             then: self
                 .reverts
                 .iter()
@@ -292,6 +302,7 @@ impl Store {
                 .collect::<Result<_, _>>()?;
             Ok(Undo {
                 index,
+                read_at: planner.view.next_index().previous().unwrap_or_default(),
                 reverts,
                 _permit: Some(permit),
             })

@@ -148,10 +148,16 @@ impl Store {
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
 
+        let renewed = match command.without_write_id() {
+            Command::Txn(txn) if txn.has_reads_to_renew() => {
+                Box::pin(self.renew_reads(command, options)).await?
+            }
+            _ => command.clone(),
+        };
         let proposal = self.build_proposal(
             options.principal.clone(),
             options.annotation.clone(),
-            self.with_timing(command.clone(), options.first_attempt),
+            self.with_timing(renewed, options.first_attempt),
         );
         let raft = &self.inner.consensus.raft;
         let waits_for_acks = required_acks > 0 || options.durable_on.is_some();
@@ -254,6 +260,23 @@ impl Store {
             store.view().preload(&command)
         };
         Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)
+    }
+
+    /// See [`bitacora_state::StateView::renew_reads`].
+    async fn renew_reads(
+        &self,
+        command: &Command,
+        options: &WriteOptions,
+    ) -> Result<Command, StoreError> {
+        let owner = options.principal.as_ref().into();
+        let command = command.clone();
+        let renew = move |store: &Self| {
+            let mut renewed = command.clone();
+            store.view().renew_reads(owner, &mut renewed)?;
+            Ok(renewed)
+        };
+        self.run_cached_first(&options.budget, options.deadline, renew)
+            .await
     }
 
     /// Wraps a command in a proposal of this node, with the token of the requesting client.

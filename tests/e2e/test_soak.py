@@ -13,6 +13,7 @@ import http.client
 import itertools
 import json
 import logging
+import math
 import os
 import random
 import re
@@ -395,6 +396,59 @@ def test_quiet_keys_keep_their_versions_while_heartbeats_turn_the_history_over(t
             return max(map(history_bytes, cluster.nodes)) < limit_bytes * 3 // 2
 
         eventually("the history is within its limit", is_within_limit, 60)
+
+
+def test_a_deleted_prefix_returns_after_heartbeats_and_a_million_short_lived_keys(tmp_path):
+    limit_bytes = 32 << 20
+    heartbeat_bytes = 32 << 10
+    options = [f"--history-max-bytes={limit_bytes}", "--snapshot-log-bytes=8MiB"]
+    with LimitedCluster(tmp_path, 256 << 20, *options) as cluster:
+
+        def run(token: str, *arguments: str) -> str:
+            env = {"BITACORA_TOKEN": token, "BITACORA_URL": cluster.nodes[0].url}
+            return subprocess.check_output([BINARY, *arguments], env=env, text=True)
+
+        def create_writer(name: str) -> str:
+            rights = {"name": name, "read": [""], "write": [""]}
+            return cluster.call("POST", "/v1/tokens", rights)["token"]
+
+        author, tidier = create_writer("author"), create_writer("tidier")
+        for number in range(1000):
+            headers = {"Authorization": f"Bearer {author}"}
+            path, value = f"/v1/kv/quiet/{number}", str(number).encode()
+            assert cluster.nodes[0].request(path, "PUT", value, headers=headers)[0] == 200
+        before = run(author, "export", "quiet/").splitlines()[1:]
+        # The keys have to be older than those of the queue, also if a node stalls.
+        time.sleep(30)
+        run(tidier, "del", "--prefix", "quiet/", "--yes", "-m", "tidy up")
+        deleted = run(author, "log", "--prefix=quiet/", "-n1").split()[0]
+
+        directories = [tmp_path / node.name / "state" for node in cluster.nodes]
+        leader, peak_bytes = cluster.leader(), 0
+        for batch in range(2000):
+            jobs = dict.fromkeys((f"jobs/{batch}/{number}" for number in range(500)), "v")
+            cluster.call("POST", "/write?timeout=60s", jobs, node=leader)
+            delete = {"then": [{"op": "delete", "prefix": "jobs/"}]}
+            cluster.call("POST", "/v1/txn?timeout=60s", delete, node=leader)
+            for number in range(math.ceil(20 * limit_bytes / heartbeat_bytes / 2000)):
+                path = f"/v1/kv/heartbeat/{number}?timeout=60s"
+                cluster.call("PUT", path, os.urandom(heartbeat_bytes), node=leader)
+            if batch % 10 == 0:
+                peak_bytes = max(peak_bytes, *map(directory_bytes, directories))
+        peaks = [it >> 20 for it in cluster.peak_memory_bytes()]
+        logging.info("at most %d MiB of tables, and %s MiB of memory", peak_bytes >> 20, peaks)
+        assert peak_bytes < 4 * limit_bytes
+        assert cluster.call("GET", "/v1/history/jobs/0/0")["complete_from"] > 20_000
+
+        run(author, "undo", deleted, "-m", "they were needed")
+        after = run(author, "export", "quiet/").splitlines()[1:]
+        assert [json.loads(it).get("value") for it in after] == [
+            json.loads(it).get("value") for it in before
+        ]
+        for node, number in itertools.product(cluster.nodes, range(1000)):
+            page = cluster.call("GET", f"/v1/history/quiet/{number}", node=node)
+            authors = [change["author"] for change in page["changes"]]
+            assert authors == ["author", "tidier", "author"], f"{node.name}: quiet/{number}"
 
 
 def test_a_large_delete_is_found_and_rolled_back_while_another_client_writes(tmp_path):

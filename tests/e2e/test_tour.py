@@ -305,7 +305,7 @@ def test_spanish_terminals(tmp_path, base_port):
 
 def test_logbook_guide(tmp_path, base_port):
     with Up(tmp_path, base_port):
-        follow(["docs/guides/logbook.md"], base_port, tmp_path)
+        follow(["docs/logbook.md"], base_port, tmp_path)
 
 
 def test_backup_guide(tmp_path, base_port):

@@ -75,7 +75,8 @@ fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
         )
     };
     let prices: Vec<_> = (0..12).map(set_price).collect();
-    let mixed = write(node, &post("/write", r#"{"gone":"1","city":"Quito"}"#));
+    let mixed = write(node, &post("/write", r#"{"heartbeat":"1","city":"Quito"}"#));
+    write(node, &put("/v1/kv/gone", "1"));
     let deleted = write(node, &delete("/v1/kv/gone"));
     turn_history_over(node, deleted);
 
@@ -95,7 +96,10 @@ fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
         let page = get("/v1/log?key=city&partial=true");
         assert_eq!(records(node, &page)[0]["partial"], true);
         assert!(node.send(&page).header_u64("bitacora-complete-from") > Some(deleted));
-        assert!(records(node, &get("/v1/log?key=gone&partial=true")).is_empty());
+        assert_eq!(
+            records(node, &get("/v1/log?key=gone&partial=true")).len(),
+            2
+        );
 
         let at = |index: u64| node.send(&get(format!("/v1/kv/price?at={index}")));
         assert_eq!(
@@ -108,7 +112,6 @@ fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
             node.send(&get(format!("/v1/log?key=price&from={}", prices[5]))),
             node.send(&get(format!("/v1/watch?key=price&from={}", prices[5]))),
             node.send(&undo(mixed)),
-            node.send(&undo(deleted)),
         ] {
             expect_compacted(refused, "the complete history begins");
         }
@@ -140,6 +143,60 @@ fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
         let log = records(node, &get("/v1/log?key=price&partial=true"));
         log.is_empty().then_some(())
     });
+}
+
+#[test]
+fn a_deleted_key_keeps_its_past_and_continues_it_when_it_returns() {
+    let cluster = Cluster::start(1, &SHORT_HISTORY);
+    let node = &cluster.nodes[0];
+    let first = write(node, &put("/v1/kv/app/port", "80"));
+    write(node, &put("/v1/kv/app/port", "81"));
+    node.shell("bitacora del app/port -m tidy", 0);
+    let deleted = write(node, &put("/v1/kv/other", "1")) - 1;
+    turn_history_over(node, deleted);
+
+    let (log, _) = node.shell("bitacora log --prefix app/", 0);
+    assert!(log.contains("# tidy") && log.lines().count() == 3, "{log}");
+    let returned = write(node, &undo(deleted));
+    let entry = node.send(&get("/v1/kv?key=app/port")).field("items")[0].clone();
+    assert_eq!(entry["value"], "81");
+    assert_eq!(entry["version"], 1);
+    assert_eq!(entry["create_index"], returned);
+
+    turn_history_over(node, returned);
+    node.shell(&format!("bitacora rollback app/port --to {first} --yes"), 0);
+    assert_eq!(node.send(&get("/v1/kv/app/port")).text(), "80");
+    let (log, _) = node.shell("bitacora log app/port", 0);
+    assert_eq!(log.lines().count(), 5, "{log}");
+}
+
+#[test]
+fn no_write_overtakes_a_life_or_an_erasure_that_it_has_not_seen() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let put_and_delete = |key: &str| {
+        write(node, &put(format!("/v1/kv/{key}"), "1"));
+        write(node, &delete(format!("/v1/kv/{key}")))
+    };
+    let put_if_unchanged = |modify_index: u64, read_at: u64| {
+        let txn = json!({
+            "if": [{"key": "k", "modify_index": modify_index, "read_at": read_at}],
+            "then": [{"key": "k", "value": "2"}],
+        });
+        let answer = node.send(&post("/v1/txn", txn.to_string()));
+        answer.expect_status(200).json()
+    };
+    let [first, second] = ["k", "k"].map(put_and_delete);
+    put_and_delete("other");
+    node.send(&undo(first)).expect_status(409);
+    assert_eq!(put_if_unchanged(0, first)["succeeded"], false);
+    let written = put_if_unchanged(0, second);
+    assert_eq!(written["succeeded"], true);
+
+    let index = written["index"].as_u64().unwrap();
+    let erased = write(node, &delete("/v1/history/k"));
+    assert_eq!(put_if_unchanged(index, index)["succeeded"], false);
+    assert_eq!(put_if_unchanged(index, erased)["succeeded"], true);
 }
 
 #[test]
@@ -204,7 +261,7 @@ fn an_erasure_takes_the_former_values_of_one_key_from_every_api_and_file() {
     node.shell("bitacora erase password", 64);
     let (_, notes) = node.shell("bitacora erase password --yes -m leaked", 0);
     assert!(
-        notes.contains("the current value stays") && notes.contains("older backups"),
+        notes.contains("the current value stays") && notes.contains("backups from before"),
         "{notes}"
     );
     cluster.wait_all_caught_up();

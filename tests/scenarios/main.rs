@@ -32,6 +32,7 @@ mod credentials;
 mod divergence;
 mod doctor;
 mod empty_nodes;
+mod erased_files;
 mod etcd_options;
 mod etcd_watches;
 mod failover;

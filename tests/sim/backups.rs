@@ -114,6 +114,19 @@ impl BackupChecker {
     }
 }
 
+/// A restore to an earlier point repeats the erasures that the latest one has.
+fn check_later_erasures(earlier: &Loaded, latest: &Loaded) -> Checked {
+    for (key, erasure) in latest.state.current().erasures() {
+        let mut repeated = earlier.removals.erased.iter();
+        ensure(
+            erasure.index <= earlier.last().index
+                || repeated.any(|one| one.key == *key && one.values_end >= erasure.values_end),
+            &format!("it lacks the erasure at {}", erasure.index),
+        )?;
+    }
+    Ok(())
+}
+
 /// The machine of an operator, which reaches the store without faults.
 pub struct Operator {
     pub folder: Folder,
@@ -257,6 +270,7 @@ impl Simulation {
                 &format!("it does not stop at {index}"),
             )?;
             self.backups.compare(&earlier, &self.history_model)?;
+            check_later_erasures(&earlier, &restored)?;
             self.net.count("backups_restored_to_an_index");
         }
         Ok(())

@@ -54,6 +54,21 @@ impl ClientContext {
             .ok()
     }
 
+    /// Sends a request to a random node after a random pause. `None` unless it has succeeded.
+    pub async fn send_after_pause(
+        &self,
+        random: &mut StdRng,
+        request: axum::http::request::Builder,
+        body: String,
+    ) -> Option<SimResponse> {
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..600))).await;
+        let node = random.random_range(0..self.plan.nodes());
+        let request = request.body(Bytes::from(body)).unwrap();
+        let exchange = self.net.exchange((EXTERNAL, node), request);
+        let response = tokio::time::timeout(Duration::from_secs(5), exchange).await;
+        response.ok()?.ok().filter(|found| found.status == 200)
+    }
+
     /// Retries an idempotent request at random nodes until its outcome is known. Returns the status
     /// and the body.
     pub async fn send_with_retry(

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::run::Simulation;
 
-const PURGE_TIMEOUT: Duration = Duration::from_mins(1);
+const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// All items that a node shows, with their values, but without what only spared items store.
 pub fn read_logbook(view: &StateView) -> Result<Vec<HistoryItem<Salvaged>>, ReadError> {
@@ -92,9 +92,7 @@ impl Simulation {
                 .max(applied)
                 .max(consensus.raft.storage().cutoffs().records);
             if !consensus.raft.divergence().is_suspect() {
-                consensus
-                    .raft
-                    .with_state(|view| self.history_model.observe(view));
+                self.history_model.observe(&consensus.raft);
             }
         }
         for (at, consensus) in nodes {
@@ -115,6 +113,9 @@ impl Simulation {
                     if compared.spared_items > 0 {
                         self.net.count("spared_items_compared");
                     }
+                    if compared.spared_deletes > 0 {
+                        self.net.count("spared_deletes_compared");
+                    }
                     if compared.erased_values > 0 {
                         self.net.count("erased_values_compared");
                     }
@@ -124,7 +125,7 @@ impl Simulation {
         }
     }
 
-    /// Waits until the files of all members follow the last erasure.
+    /// Waits until all members report the last erasure, and searches their files.
     pub async fn wait_for_erasures(&mut self) {
         let deadline = Instant::now() + PURGE_TIMEOUT;
         let mut waiting = self.converged_members().unwrap_or_default();
@@ -133,19 +134,46 @@ impl Simulation {
                 return;
             };
             let view = consensus.raft.view().blocking();
-            let is_erased = consensus.raft.storage().is_erased(&view);
-            if view.erasures_end() == Index::default()
-                || (is_erased && !has_erased_value_in_table(&view))
-            {
-                waiting.pop();
+            let Some(last) = view.erasures_end().previous() else {
+                return;
+            };
+            let progress = consensus
+                .poller
+                .erasure_progress(consensus.cluster.identity().node);
+            let found = match &progress {
+                Some(done) if done.index >= last.get() && !has_erased_value_in_table(&view) => {
+                    self.find_erased_secret(at, &done.unerased_files)
+                }
+                _ if Instant::now() > deadline => Some(format!("it reports {progress:?}")),
+                _ => {
+                    drop(view);
+                    self.tick().await;
+                    continue;
+                }
+            };
+            if let Some(found) = found {
+                let violation = format!("the files of {at} keep an erased value: {found}");
+                return self.report_violation(violation);
+            }
+            waiting.pop();
+        }
+    }
+
+    /// Skips the files that the node has named itself.
+    fn find_erased_secret(&self, at: usize, named: &[String]) -> Option<String> {
+        self.net.count("files_searched_for_secrets");
+        for (path, bytes) in self.hosts[at].disk.all_file_contents() {
+            let path = path.display().to_string();
+            if named.iter().any(|name| path.contains(name)) {
                 continue;
             }
-            drop(view);
-            if Instant::now() > deadline {
-                return self.report_violation(format!("the files of {at} keep an erased value"));
+            let text = String::from_utf8_lossy(&bytes);
+            let mut secrets = self.erased_secrets.iter();
+            if let Some(secret) = secrets.find(|secret| text.contains(*secret)) {
+                return Some(format!("{path} has {secret:?}"));
             }
-            self.tick().await;
         }
+        None
     }
 
     /// For the views of all members after the last entry.

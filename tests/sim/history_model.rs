@@ -3,26 +3,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bitacora_state::{Action, HistoryItem, KeyChange, ReadError, RecordOutcome, StateView};
+use bitacora_consensus::archive::{decode_entry, read_entries};
+use bitacora_consensus::raft::Raft;
+use bitacora_state::command::{Command, Forget};
+use bitacora_state::{Action, EntryContent, HistoryItem, ReadError, RecordOutcome, StateView};
 use bitacora_types::{Index, IndexEntry, Key};
 
 use crate::history::read_records;
+use crate::spared_model::SparedModel;
 
 /// The records as they were applied. One that has left the memory of all nodes at once is unknown.
 #[derive(Default)]
 pub struct HistoryModel {
     records: BTreeMap<Index, Vec<HistoryItem>>,
+    /// The keys that these entries have named, which their records do not.
+    forgotten: BTreeMap<Index, Forget>,
 }
 
 /// How much a comparison has seen.
 #[derive(Default)]
 pub struct Compared {
     pub spared_items: usize,
+    pub spared_deletes: usize,
     pub erased_values: usize,
 }
 
 impl HistoryModel {
-    pub fn observe(&mut self, view: &StateView) {
+    pub fn observe(&mut self, raft: &Raft) {
+        let view = raft.view();
         let next = self
             .records
             .last_key_value()
@@ -31,13 +39,39 @@ impl HistoryModel {
             .recent_items(next, 0)
             .or_else(|| view.recent_items(view.applied()?.index, 0));
         for item in items.into_iter().flatten() {
-            if item.index() >= next {
-                self.records
-                    .entry(item.index())
-                    .or_default()
-                    .push(item.clone());
+            let index = item.index();
+            if index < next {
+                continue;
+            }
+            if matches!(item.header().action, Action::Retention { .. }) {
+                match read_command(raft, index) {
+                    Some(Command::Forget(forget)) => _ = self.forgotten.insert(index, forget),
+                    Some(_) => {}
+                    None => continue,
+                }
+            }
+            self.records.entry(index).or_default().push(item.clone());
+        }
+    }
+
+    /// Follows the entries before `end`, as far back as all are known. Also returns the first one.
+    fn spared_before(&self, end: Index) -> (SparedModel, Index) {
+        let mut first = end;
+        while let Some(earlier) = first.previous()
+            && self.records.contains_key(&earlier)
+        {
+            first = earlier;
+        }
+        let mut spared = SparedModel::default();
+        for item in self.records.range(first..end).flat_map(|(_, items)| items) {
+            spared.apply(item);
+            if let Action::Retention { first: cutoff, .. } = item.header().action
+                && let Some(forget) = self.forgotten.get(&item.index())
+            {
+                spared.forget(forget, cutoff);
             }
         }
+        (spared, first)
     }
 
     /// Checks that a blocking view shows exactly the known items that the rule gives, from the entry
@@ -49,10 +83,18 @@ impl HistoryModel {
             shown.entry(item.index()).or_default().push(item);
         }
         let erasures = self.erasures(view.next_index());
+        let (spared, known_from) = self.spared_before(view.next_index());
+        let is_shown = |item: &&HistoryItem| {
+            if item.index() < known_from {
+                // Unknown entries may have changed its key.
+                return view.history_rule().shows(item);
+            }
+            is_shown(view, &spared, item)
+        };
 
         let mut compared = Compared::default();
         for (index, record) in self.records.range(start..view.next_index()) {
-            let expected: Vec<_> = record.iter().filter(|item| is_shown(view, item)).collect();
+            let expected: Vec<_> = record.iter().filter(is_shown).collect();
             let found = shown.remove(index).unwrap_or_default();
             let keys = |items: &[&HistoryItem]| {
                 Vec::from_iter(items.iter().map(|item| item.key().cloned()))
@@ -70,8 +112,10 @@ impl HistoryModel {
             if extras.message != record[0].header().message || extras.is_partial != is_partial {
                 return Err(format!("record {index} has {extras:?}, but was {record:?}"));
             }
-            if *index < view.cutoff().index {
+            if (known_from..view.cutoff().index).contains(index) {
                 compared.spared_items += found.len();
+                let changes = found.iter().filter_map(|item| item.as_change());
+                compared.spared_deletes += changes.filter(|change| change.after.is_none()).count();
             }
             for (found, expected) in found.into_iter().zip(expected) {
                 compared.erased_values += compare_item(view, found, expected, &erasures)?;
@@ -94,7 +138,15 @@ fn is_applied(item: &HistoryItem) -> bool {
     item.header().outcome == RecordOutcome::Applied
 }
 
-fn is_shown(view: &StateView, item: &HistoryItem) -> bool {
+fn read_command(raft: &Raft, index: Index) -> Option<Command> {
+    let bytes = read_entries(raft, index..index.next(), 0).ok()?.pop()?;
+    match decode_entry(bytes).ok()?.1 {
+        EntryContent::Proposal(proposal) => Some(proposal.command),
+        EntryContent::Event { .. } => None,
+    }
+}
+
+fn is_shown(view: &StateView, spared: &SparedModel, item: &HistoryItem) -> bool {
     let cutoffs = view.cutoffs();
     let index = item.index();
     let is_purge = matches!(
@@ -106,23 +158,8 @@ fn is_shown(view: &StateView, item: &HistoryItem) -> bool {
     {
         return true;
     }
-    let Some(KeyChange {
-        key,
-        after: Some(after),
-        ..
-    }) = item.as_change()
-    else {
-        return false;
-    };
-    let Some(current) = view.get(key).map(IndexEntry::metadata) else {
-        return false;
-    };
-    if current.modify_index == index {
-        return index >= cutoffs.spared.last_changes;
-    }
-    current.create_index <= index
-        && current.version < after.metadata().version + 10
-        && index >= cutoffs.spared.earlier_changes
+    item.as_change()
+        .is_some_and(|change| spared.is_spared(change, cutoffs))
 }
 
 /// Returns how many of its values are erased.

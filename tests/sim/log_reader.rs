@@ -288,11 +288,12 @@ pub fn contiguous_suffix(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
 
 /// Converts a record for the history checker.
 fn parse_entry(mut record: Record) -> Entry {
-    // The writes of `bank`, `counter`, `quota_client`, `lease_client`, `lock_client` and `secrets` are
-    // checked there, and so is the end of a lease.
+    // The writes of `bank`, `counter`, `quota_client`, `lease_client`, `lock_client`, `secrets` and
+    // `deletes` are checked there, and so is the end of a lease.
     let is_foreign = record.changes.iter().any(|change| {
         let key = &change.item.key;
-        key.starts_with("lock-") || key.starts_with(crate::secrets::PREFIX)
+        let prefixes = ["lock-", crate::secrets::PREFIX, crate::deletes::PREFIX];
+        prefixes.iter().any(|prefix| key.starts_with(prefix))
     });
     let has_lease = record
         .changes

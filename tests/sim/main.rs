@@ -28,6 +28,7 @@ mod clocks;
 mod copies;
 mod counter;
 mod credentials;
+mod deletes;
 mod disk_faults;
 mod disk_rollback;
 mod documents;
@@ -56,6 +57,7 @@ mod run;
 mod secret_rotation;
 mod secrets;
 mod self_reports;
+mod spared_model;
 mod stream;
 mod tables;
 mod token_client;
@@ -80,7 +82,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 81] = [
+const REQUIRED_COUNTERS: [&str; 85] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -94,6 +96,10 @@ const REQUIRED_COUNTERS: [&str; 81] = [
     "erasures",
     "erased_values_compared",
     "spared_items_compared",
+    "spared_deletes_compared",
+    "deletes_undone",
+    "overtaking_writes_refused",
+    "files_searched_for_secrets",
     "writes_undone",
     "undos_stepped_back",
     "value_cache_misses",

@@ -104,6 +104,8 @@ pub struct Simulation {
     /// The highest cutoff that a node has applied, or has acted on.
     pub highest_cutoff: Index,
     pub history_model: HistoryModel,
+    /// Known when the clients have stopped.
+    pub erased_secrets: Vec<String>,
     /// An older copy of a node's disk.
     pub disk_image: Option<DiskImage>,
     /// The node whose disk has lost entries that the node had acknowledged.
@@ -152,7 +154,8 @@ pub async fn run(plan: Plan) -> Report {
         .map(|locker| client_scope.spawn(locker.run()));
     let documents = client_scope.spawn(documents::run(clients.clone()));
     let secrets = client_scope.spawn(secrets::run(clients.clone()));
-    let lock_clients: Vec<_> = lock_clients.chain([documents, secrets]).collect();
+    let deletes = client_scope.spawn(crate::deletes::run(clients.clone()));
+    let lock_clients: Vec<_> = lock_clients.chain([documents, deletes]).collect();
     let filler =
         (plan.state_max_bytes > 0).then(|| client_scope.spawn(quota_client::run(clients.clone())));
     let token_client = plan
@@ -180,6 +183,7 @@ pub async fn run(plan: Plan) -> Report {
         {
             client.await.unwrap();
         }
+        run.erased_secrets = secrets.await.unwrap();
         run.check_final_state(&clients, last_readers, watcher, (counted, balances))
             .await;
         if plan.is_legacy_mode {
@@ -285,6 +289,7 @@ impl Simulation {
             damaged_until: Arc::default(),
             highest_cutoff: Index::default(),
             history_model: HistoryModel::default(),
+            erased_secrets: Vec::new(),
             disk_image: None,
             rolled_back: None,
             secrets: None,

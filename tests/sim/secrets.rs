@@ -1,36 +1,21 @@
 //! The workload of erasures: keys get secrets, lose them again, and are erased. Afterwards no node may
 //! serve one. `history` checks the same for all items, also in the files.
 
-use std::time::Duration;
-
 use axum::http::Request;
-use bytes::Bytes;
 use rand::prelude::*;
 
 use crate::client::ClientContext;
 use crate::host::derive_seed;
-use crate::net::{EXTERNAL, SimResponse};
+use crate::net::SimResponse;
 
 /// It begins with that of the documents, whose keys the final checks ignore too.
 pub const PREFIX: &str = "doc-secret-";
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Writes and erases until the clients must stop.
-pub async fn run(clients: ClientContext) {
+/// Writes and erases until the clients must stop. Returns the secrets that are erased.
+pub async fn run(clients: ClientContext) -> Vec<String> {
     let mut random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x0073_6563));
-    let mut send = async |request: axum::http::request::Builder, body: String| {
-        tokio::time::sleep(Duration::from_millis(random.random_range(0..600))).await;
-        let node = random.random_range(0..clients.plan.nodes());
-        let exchange = clients
-            .net
-            .exchange((EXTERNAL, node), request.body(Bytes::from(body)).unwrap());
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange)
-            .await
-            .ok()?
-            .ok()?;
-        Some(response).filter(|response: &SimResponse| response.status == 200)
-    };
+    let mut send = async |request, body| clients.send_after_pause(&mut random, request, body).await;
+    let mut erased_secrets = Vec::new();
     let mut round = 0_usize;
     while *clients.running.borrow() && clients.plan.has_erasures() {
         round += 1;
@@ -69,5 +54,7 @@ pub async fn run(clients: ClientContext) {
                 clients.violations.lock().unwrap().push(violation);
             }
         }
+        erased_secrets.push(secret);
     }
+    erased_secrets
 }

@@ -98,6 +98,9 @@ pub struct Cluster {
     /// How many more voters can fail before writes stop.
     pub fault_tolerance: Option<usize>,
     pub members: Vec<ClusterMember>,
+    /// After an erasure: how many generations in the backup folder may have the erased values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generations_before_erasure: Option<usize>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -119,6 +122,9 @@ pub struct ClusterMember {
     pub catch_up: Option<CatchUp>,
     pub last_ack_ms: Option<u64>,
     pub snapshot: Option<SnapshotProgress>,
+    /// Missing until its files follow an erasure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub erasure: Option<crate::ErasureProgress>,
     pub faults: Option<Vec<Fault>>,
 }
 

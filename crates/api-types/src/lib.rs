@@ -9,6 +9,7 @@
 mod activity;
 mod cluster;
 mod doctor;
+mod erasure;
 mod error_code;
 mod faults;
 mod health;
@@ -24,6 +25,7 @@ mod tokens;
 pub use self::activity::*;
 pub use self::cluster::*;
 pub use self::doctor::*;
+pub use self::erasure::{ErasurePlan, ErasureProgress};
 pub use self::error_code::*;
 pub use self::faults::*;
 pub use self::health::*;

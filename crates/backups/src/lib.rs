@@ -41,8 +41,8 @@ pub use self::format::{
     SegmentName, TimeSpan, read_header, verify, verify_chunks,
 };
 pub use self::restore::{
-    Archive, HashCheck, Loaded, Loader, Progress, Replayed, Selection, Source, Target, WrongClock,
-    create_storage,
+    Archive, ErasedGenerations, HashCheck, Loaded, Loader, LostSpan, Progress, Replayed, Scratch,
+    Selection, Source, Target, Unread, WrongClock, create_storage,
 };
 pub use self::schedule::{BackupStatus, CORRUPT_BACKUP_ADVICE, Schedule};
 

@@ -118,7 +118,8 @@ pub enum ClientCommand {
     /// current value stays too: to erase it, delete or overwrite the key first. Asks, and needs the
     /// right admin.
     ///
-    /// Older backups keep the values, and so may parts of the disks: see SECURITY.md.
+    /// Waits up to 90 s until the values are gone from the files of the nodes, and names those that
+    /// have not finished. Older backups keep the values: see `bitacora backup erase`.
     ///
     /// Example: bitacora erase db/password -m leaked
     Erase(erase::EraseArgs),

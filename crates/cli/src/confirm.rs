@@ -22,8 +22,11 @@ impl ConfirmArgs {
     }
 }
 
-/// Fails unless the user agrees.
-pub(crate) fn confirm(question: &str) -> Result<(), CliError> {
+/// Asks a question on the terminal.
+///
+/// # Errors
+/// The user does not agree.
+pub fn confirm(question: &str) -> Result<(), CliError> {
     if output::ask(question)? {
         return Ok(());
     }

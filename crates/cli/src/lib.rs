@@ -4,7 +4,7 @@
 pub mod bench;
 pub mod cluster;
 mod command;
-mod confirm;
+pub mod confirm;
 mod credentials;
 pub mod curl;
 pub mod del;

@@ -74,6 +74,8 @@ struct RangeArgs {
 /// The selected keys as they were at one index.
 struct OldKeys {
     header: Header,
+    /// They follow all erasures up to this entry.
+    read_at: u64,
     lines: Spool<KeyLine>,
 }
 
@@ -103,6 +105,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         policy,
     )
     .await?;
+    plan.read_at = old.read_at;
     filter.warn_of_unused_excludes();
 
     let summary = plan.summary;
@@ -228,7 +231,11 @@ impl RollbackArgs {
             is_partial,
             ..reader.header(self.range.common_prefix())
         };
-        Ok(OldKeys { header, lines })
+        Ok(OldKeys {
+            header,
+            read_at: min_index.unwrap_or_default(),
+            lines,
+        })
     }
 
     /// Writes the plan, in one transaction if possible and otherwise in batches, and prints the

@@ -291,6 +291,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         Size(0, u64::MAX, |draft, n| draft.log.history_max_bytes = n),
         "Disk space for the history and its old values. Beyond it, the oldest records are removed, \
          except for the last ten changes of each key, which may take half of it. \
+         Those of deleted keys may take a quarter in addition. \
          The largest record of the last day does not count. 0: a fifth of the volume, but at most 4 GiB."),
     row("http_threads", "0", "threads", Number(0, 64, |draft, n| draft.http_threads = n),
         "Number of threads that serve client connections. 0: the number of cores minus two, and \

@@ -170,6 +170,7 @@ fn key_and_value_bytes(command: &Command) -> usize {
         | Command::Discard(_)
         | Command::Erase(_)
         | Command::Retention(_)
+        | Command::Forget(_)
         | Command::Token(_) => 0,
     }
 }

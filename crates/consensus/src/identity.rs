@@ -113,6 +113,16 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
+    /// An error of the disk is not wrapped, so that the caller can recognize a full one.
+    pub(crate) fn into_io(self) -> io::Error {
+        match self {
+            Self::Io(error) => error,
+            error => io::Error::other(error),
+        }
+    }
+}
+
+impl IdentityError {
     fn corrupt(reason: impl fmt::Display) -> Self {
         Self::Corrupt(reason.to_string())
     }

@@ -23,6 +23,7 @@
 //! | `control` | RPCs between nodes outside of raft |
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
 //! | `health` | one value for all that is wrong with this node |
+//! | `log_cleaning` | takes erased and discarded values out of the files of the log |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `repair` | scrubs the tables, and repairs them from other members |
 //! | `fuzzing` | what the fuzzer checks |
@@ -44,6 +45,7 @@ pub mod identity;
 mod integrity;
 pub mod leadership;
 mod lease_handover;
+pub mod log_cleaning;
 pub mod members;
 mod monitor;
 pub mod poll;
@@ -87,6 +89,7 @@ use self::error::{ProposeError, StartError};
 use self::identity::Identity;
 use self::integrity::DiskIntegrity;
 use self::leadership::Leadership;
+use self::log_cleaning::LogCleaning;
 use self::members::Cluster;
 use self::members::addresses::AdvertisedAddresses;
 use self::poll::Poller;
@@ -109,6 +112,8 @@ pub struct Consensus {
     pub raft: Raft,
     /// The disk space of all voters.
     pub disks: DiskSpaceMonitor,
+    /// Takes erased values out of the log.
+    pub log_cleaning: LogCleaning,
     /// The reports of all members to their leader.
     pub poller: Poller,
     /// Transfers of leadership.
@@ -185,7 +190,8 @@ impl Consensus {
             let data_dir = config.node.data_dir;
             let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
             let disks = DiskSpaceMonitor::new(raft.clone(), data_dir.clone(), &config.log);
-            let poller = Poller::new(raft.clone(), disks.clone());
+            let log_cleaning = LogCleaning::new(raft.clone(), config.backups.dir.is_some());
+            let poller = Poller::new(raft.clone(), disks.clone(), log_cleaning.clone());
             let leadership = Leadership::new(raft.clone(), disks.clone(), poller.clone());
             let cluster = Cluster::new(
                 raft.clone(),
@@ -197,6 +203,7 @@ impl Consensus {
             let consensus = Self {
                 raft,
                 disks,
+                log_cleaning,
                 poller,
                 leadership,
                 cluster,
@@ -209,6 +216,7 @@ impl Consensus {
             // This must follow the last `await`. It makes the other members check this node's
             // address, and this node can respond to them only after `start` has returned.
             consensus.cluster.spawn_tasks();
+            consensus.log_cleaning.spawn(data_dir.clone());
             consensus.spawn_retention_task(data_dir);
             consensus.leadership.spawn_supervisor();
             if config.is_preferred_leader {

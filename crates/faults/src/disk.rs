@@ -74,6 +74,10 @@ impl Disk for SlowSyncDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.inner.lock(path)
     }
+
+    fn copy_access(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.copy_access(from, to)
+    }
 }
 
 struct SlowSyncFile {

@@ -138,6 +138,14 @@ pub trait Disk: Send + Sync + 'static {
     /// `WouldBlock` if another process holds the lock. Other kinds if the file cannot be opened or
     /// locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+
+    /// Lets those who may use the file `from` use the file `to`. A disk without users does nothing.
+    ///
+    /// # Errors
+    /// Those of [`crate::file_access::copy_access`].
+    fn copy_access(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// An open file.
@@ -592,6 +600,10 @@ impl Disk for SystemDisk {
             Err(std::fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(std::fs::TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    fn copy_access(&self, from: &Path, to: &Path) -> io::Result<()> {
+        crate::file_access::copy_access(&File::open(from)?, &File::open(to)?)
     }
 }
 

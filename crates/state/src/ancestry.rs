@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};
+use bitacora_types::{
+    ErasedKey, Index, Key, Removals, RestoreRecord, Timeline, TimelineEnd, TimelineId,
+    TimelineOrigin, TokenId,
+};
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_128;
+
+use crate::entry_codec::put_key_len;
 
 /// Older timelines are forgotten.
 const TIMELINES_MAX: usize = 1000;
@@ -14,6 +19,7 @@ const ELECTION: u8 = 2;
 const UPGRADE: u8 = 3;
 const RESTORE: u8 = 4;
 const LEGACY: u8 = 5;
+const RESTORE_WITH_REMOVALS: u8 = 6;
 
 /// The last timelines, the oldest first. A clone is O(1).
 #[derive(Debug, Clone, Default)]
@@ -90,18 +96,26 @@ fn encode(timeline: &Timeline) -> Vec<u8> {
     out.put_u64_le(timeline.first.get());
     out.put_u8(timeline.parent.is_some().into());
     out.put_slice(&timeline.parent.map_or([0; 16], TimelineId::to_bytes));
-    match timeline.origin {
+    match &timeline.origin {
         TimelineOrigin::Bootstrap => out.put_u8(BOOTSTRAP),
         TimelineOrigin::Election => out.put_u8(ELECTION),
         TimelineOrigin::Upgrade => out.put_u8(UPGRADE),
         TimelineOrigin::Legacy => out.put_u8(LEGACY),
         TimelineOrigin::Restore(restore) => {
-            out.put_u8(RESTORE);
+            let has_removals = !restore.later.is_empty();
+            out.put_u8(if has_removals {
+                RESTORE_WITH_REMOVALS
+            } else {
+                RESTORE
+            });
             out.put_u64_le(restore.last.get());
             out.put_u64_le(restore.unix_ms);
             out.put_u8(restore.drops_tokens.into());
             out.put_u8(restore.check.is_some().into());
             out.put_u64_le(restore.check.unwrap_or_default());
+            if has_removals {
+                put_removals(&mut out, &restore.later);
+            }
         }
     }
     out.put_u64_le(timeline.superseded.len() as u64);
@@ -123,6 +137,11 @@ fn decode(input: &mut &[u8]) -> Option<Timeline> {
         UPGRADE => TimelineOrigin::Upgrade,
         LEGACY => TimelineOrigin::Legacy,
         RESTORE => TimelineOrigin::Restore(get_restore(input)?),
+        RESTORE_WITH_REMOVALS => {
+            let mut restore = get_restore(input)?;
+            restore.later = get_removals(input)?;
+            TimelineOrigin::Restore(restore)
+        }
         _ => return None,
     };
     let mut superseded = Vec::new();
@@ -152,7 +171,37 @@ fn get_restore(input: &mut &[u8]) -> Option<RestoreRecord> {
         unix_ms,
         drops_tokens,
         check: has_check.then_some(check),
+        later: Removals::default(),
     })
+}
+
+fn put_removals(out: &mut Vec<u8>, removals: &Removals) {
+    out.put_u64_le(removals.erased.len() as u64);
+    for ErasedKey { key, values_end } in &removals.erased {
+        put_key_len(out, key);
+        out.put_slice(key.as_bytes());
+        out.put_u64_le(values_end.get());
+    }
+    out.put_u64_le(removals.revoked.len() as u64);
+    for id in &removals.revoked {
+        out.put_u64_le(id.get());
+    }
+}
+
+fn get_removals(input: &mut &[u8]) -> Option<Removals> {
+    let mut removals = Removals::default();
+    for _ in 0..input.try_get_u64_le().ok()? {
+        let key_len = input.try_get_u16_le().ok()?;
+        removals.erased.push(ErasedKey {
+            key: Key::new(input.split_off(..usize::from(key_len))?).ok()?,
+            values_end: get_index(input)?,
+        });
+    }
+    for _ in 0..input.try_get_u64_le().ok()? {
+        let id = input.try_get_u64_le().ok()?;
+        removals.revoked.push(TokenId::new(id));
+    }
+    Some(removals)
 }
 
 fn get_id(input: &mut &[u8]) -> Option<TimelineId> {

@@ -247,6 +247,14 @@ impl ChangeHistory {
         self.entry_changes.push(change);
     }
 
+    /// Leaves one change of each key (KC1), and returns them. Call it before [`Self::finish_entry`].
+    pub(super) fn merge_entry_changes(&mut self) -> &[KeyChange] {
+        if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
+            merge_by_key(&mut self.entry_changes);
+        }
+        &self.entry_changes
+    }
+
     /// Finishes an entry that has no command, and so has only a header.
     pub(super) fn finish_event(&mut self, header: RecordHeader) {
         self.finish_entry(None, |_| (header, BTreeSet::new()));
@@ -262,10 +270,6 @@ impl ChangeHistory {
         unchanged: impl FnOnce(&RecordHeader) -> (RecordHeader, BTreeSet<Key>),
     ) {
         let mut changes = std::mem::take(&mut self.entry_changes);
-        if changes.len() > 1 && !can_stay_unsorted(&changes) {
-            merge_by_key(&mut changes);
-        }
-
         let len_before = self.list.len();
         if changes.is_empty() {
             let (header, keys) = unchanged(&self.entry_header);

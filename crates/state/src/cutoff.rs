@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{Index, PrincipalName, TokenId, WriteId};
+use bitacora_types::{Index, Key, PrincipalName, TokenId, WriteId};
 
 use crate::changes::ChangeSource;
 use crate::command::{
-    Command, Cutoff, Cutoffs, Format, HistoryLimit, Proposal, Retention, SparedCutoffs,
+    Command, Cutoff, Cutoffs, Forget, Format, HistoryLimit, KeyGroup, Proposal, Retention,
+    SparedCutoffs,
 };
 use crate::entry::token_action;
 use crate::kv::StateView;
@@ -117,6 +118,26 @@ impl StateView {
         self.spared = self.cutoffs().max(cutoffs).spared;
         if self.spared.last_changes > before.last_changes {
             self.values.erasures.remove_before(self.spared.last_changes);
+            self.pasts.remove_before(self.spared.last_changes);
+        }
+    }
+
+    /// The deleted keys that have a past, the shortest-lived first.
+    pub fn deleted_keys(&self) -> impl Iterator<Item = &Key> {
+        self.pasts.deleted_keys()
+    }
+
+    /// Skips the keys that were created or deleted since the leader has chosen them.
+    pub(crate) fn apply_forget(&mut self, forget: &Forget) {
+        let cutoff = self.cutoff().index;
+        for key in &forget.keys {
+            let last_change = self.get(key).map(|entry| entry.metadata().modify_index);
+            match (forget.group, last_change) {
+                (KeyGroup::Deleted, None) => drop(self.pasts.remove(key)),
+                (KeyGroup::LargeEarlier, Some(last)) => self.pasts.cut(key, cutoff.min(last)),
+                (KeyGroup::LargeLast, Some(_)) => self.pasts.cut(key, cutoff),
+                _ => {}
+            }
         }
     }
 

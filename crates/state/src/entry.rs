@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bitacora_types::{Position, TimelineId};
 
 use crate::command::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, Outcome, Principal, Proposal, TokenChange, TokenOutcome};
+use crate::command::{
+    Command, HistoryLimit, Outcome, Principal, Proposal, TokenChange, TokenOutcome,
+};
 use crate::format::Format;
 use crate::kv::StateView;
 use crate::record::{Action, Author, Makers, RecordHeader, RecordOutcome, Rejection, TokenAction};
@@ -147,6 +149,11 @@ fn action(state: &StateView, proposal: &Proposal) -> Action {
             first: retention.cutoff.index,
             limit: retention.limit,
             spared: retention.spared,
+        },
+        Command::Forget(_) => Action::Retention {
+            first: state.cutoff().index,
+            limit: HistoryLimit::Size,
+            spared: Some(state.spared),
         },
         Command::Erase(_) => Action::Erase {
             makers: author_makers(state, proposal),

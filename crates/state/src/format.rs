@@ -35,6 +35,9 @@ impl Format {
     pub const WRITE_TIMINGS: Self = Self::SUSPENSIONS;
     /// From it on, a put without a type also keeps YAML and TOML.
     pub const DOCUMENT_KEYS: Self = Self::SUSPENSIONS;
+    /// It also adds the pasts of deleted keys, the condition that a key is unchanged, and restores
+    /// that repeat erasures.
+    pub const PASTS: Self = Self::SUSPENSIONS;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::SUSPENSIONS;
 

@@ -354,14 +354,15 @@ impl StateView {
         let unflushed = self.changes.of_key(key, flushed..unflushed_end).rev();
 
         let rule = self.history_rule();
-        // Only a key that exists has spared changes.
-        let start = match self.get(key) {
-            Some(entry) => {
-                let first_spared = entry.metadata().create_index.max(self.spared.last_changes);
-                first_spared.min(rule.cutoffs.records)
-            }
-            None => rule.cutoffs.records,
+        let oldest_life = self.pasts.get(key).and_then(|past| past.lives.last());
+        let created = match oldest_life {
+            Some(life) => Some(life.created),
+            None => self.get(key).map(|entry| entry.metadata().create_index),
         };
+        let start = created
+            .unwrap_or(rule.cutoffs.records)
+            .max(self.spared.last_changes)
+            .min(rule.cutoffs.records);
         let stored = self
             .spans()
             .iter()
@@ -451,6 +452,10 @@ impl StateView {
         }
         self.check_not_lost(from)?;
 
+        // If a change is shown, no later one is missing.
+        if let Some(last) = self.key_history(key, from).next().transpose()? {
+            return Ok(last.after);
+        }
         let replaced = match self.first_changes(&key.into(), from)?.next().transpose()? {
             None => self.get(key).cloned(),
             Some(next) if !self.history_rule().shows_change(&next) => return Err(compacted()),
@@ -463,7 +468,7 @@ impl StateView {
     }
 
     /// The first change of each key of a range from the entry `from` on, in the order of the keys.
-    fn first_changes(
+    pub(crate) fn first_changes(
         &self,
         keys: &KeyRange,
         from: Index,

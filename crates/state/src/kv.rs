@@ -24,7 +24,10 @@ use crate::command::txn::{KeyRange, KeySnapshot};
 use crate::command::{Cutoff, Format, Retention, SparedCutoffs};
 use crate::dedup::DedupTable;
 use crate::entry_codec::REFERENCE_BYTES;
+use crate::entry_times::EntryTimes;
 use crate::leases::Leases;
+use crate::pasts::{Life, Pasts};
+use crate::recent_lives::RecentLives;
 use crate::record::KeyChange;
 use crate::tables::Frontier;
 use crate::tokens::Tokens;
@@ -145,6 +148,9 @@ pub struct StateView {
     pub(super) lost: Arc<[Range<Index>]>,
     pub(super) ancestry: Ancestry,
     pub(super) changes: ChangeHistory,
+    pub(super) entry_times: EntryTimes,
+    pub(super) pasts: Pasts,
+    pub(super) recent_lives: RecentLives,
     pub(super) writes: DedupTable,
     pub(super) write_clock: WriteClock,
     pub(super) leases: Leases,
@@ -182,6 +188,11 @@ impl StateView {
     /// The memory of the recorded writes with an id.
     pub fn dedup_bytes(&self) -> u64 {
         self.writes.estimated_bytes()
+    }
+
+    /// The memory for keys that no longer exist. It has a bound of its own.
+    pub fn deleted_keys_bytes(&self) -> u64 {
+        self.pasts.deleted_bytes() + self.recent_lives.memory_bytes()
     }
 
     /// The index entry of a key.
@@ -243,7 +254,7 @@ impl StateView {
         let count = self.map.len() + self.leases.by_id.len() + erasures.len();
         let fixed =
             (count as u64) * KEY_OVERHEAD_BYTES + self.tokens.total_bytes() + erasures.key_bytes();
-        fixed + self.key_bytes + self.inline_bytes
+        fixed + self.key_bytes + self.inline_bytes + self.pasts.live_bytes()
     }
 
     /// The position of the last applied entry; `None` before the first one.
@@ -295,6 +306,11 @@ impl StateView {
         }
         if self.format >= Format::WRITE_TIMINGS {
             sum = sum.wrapping_add(self.write_clock.digest());
+        }
+        if self.format >= Format::PASTS {
+            sum = sum.wrapping_add(self.entry_times.digest());
+            sum = sum.wrapping_add(self.pasts.digest_sum());
+            sum = sum.wrapping_add(self.recent_lives.digest());
         }
         for lost in self.lost.iter() {
             let bounds = [lost.start.get(), lost.end.get()].map(u64::to_le_bytes);
@@ -378,7 +394,44 @@ impl StateView {
     }
 
     pub(super) fn upgrade_format(&mut self, format: Format) {
+        if self.format < Format::PASTS && format >= Format::PASTS {
+            self.recent_lives = RecentLives::after(self.revision());
+        }
         self.format = self.format.max(format);
+    }
+
+    /// Merges the changes of the entry that is being applied, and notes the lives that they begin
+    /// and end.
+    pub(super) fn settle_changes(&mut self) {
+        let index = self.changes.entry_header.position.index;
+        let unix_ms = self.changes.entry_header.wall_unix_ms;
+        let changes = self.changes.merge_entry_changes();
+        if self.format < Format::PASTS || changes.is_empty() {
+            return;
+        }
+        self.entry_times.note(index, unix_ms);
+        for change in changes {
+            let key = &change.key;
+            let Some(old) = change.before.as_ref().map(IndexEntry::metadata) else {
+                self.pasts.begin_life(key);
+                continue;
+            };
+            let new = change.after.as_ref().map(IndexEntry::metadata);
+            if new.is_some_and(|new| new.create_index == old.create_index) {
+                continue;
+            }
+            let life = Life {
+                created: old.create_index,
+                versions: old.version,
+                ended: index,
+            };
+            // Without a past, the earlier changes are hidden too. With one, this change must be shown.
+            if old.lease.is_none() || self.pasts.get(key).is_some() {
+                let seconds = self.entry_times.seconds_since(life.created);
+                self.pasts.end_life(key, life, seconds, new.is_none());
+            }
+            self.recent_lives.add(key, old.create_index);
+        }
     }
 
     /// Sets a key and returns the index of its previous change. If the same log entry sets a key

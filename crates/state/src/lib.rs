@@ -25,6 +25,7 @@ mod cutoff;
 mod dedup;
 mod entry;
 mod entry_codec;
+mod entry_times;
 mod erase;
 mod erasures;
 mod format;
@@ -37,7 +38,9 @@ mod leases;
 mod lost;
 mod machine;
 mod owner;
+mod pasts;
 mod preload;
+mod recent_lives;
 mod record;
 mod record_codec;
 mod record_scan;
@@ -48,6 +51,7 @@ mod tables;
 mod times;
 mod tokens;
 mod txn;
+mod unchanged;
 mod values;
 mod view;
 mod visibility;
@@ -64,6 +68,7 @@ pub use self::kv::{StateHash, StateView};
 pub use self::leases::Lease;
 pub use self::machine::State;
 pub use self::owner::Owner;
+pub use self::pasts::DELETED_KEYS_MAX_BYTES;
 pub use self::record::{
     Action, Author, HistoryItem, KeyChange, Makers, NumberedItem, RecordHeader, RecordOutcome,
     Rejection, Sequence, TokenAction,
@@ -78,7 +83,9 @@ pub use self::txn::TxnAbort;
 pub use self::values::{
     DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, Salvage, Salvaged, ValueSink, Values,
 };
-pub use self::visibility::{HistoryRule, SPARED_CHANGES_MAX};
+pub use self::visibility::HistoryRule;
 
+#[cfg(test)]
+mod past_tests;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bitacora_types::{
-    Index, IndexEntry, Key, LeaseId, Position, Term, Timeline, TimelineId, TimelineOrigin, WriteId,
+    Index, IndexEntry, Key, LeaseId, Position, Removals, Term, Timeline, TimelineId,
+    TimelineOrigin, WriteId,
 };
 
 use crate::changes::{ChangeHistory, ChangeSource};
@@ -16,6 +17,7 @@ use crate::entry::EntryContent;
 use crate::kv::{StateView, insert_ascending};
 use crate::leases::Lease;
 use crate::owner::Owner;
+use crate::recent_lives::RecentLives;
 use crate::record::{Action, RecordHeader};
 use crate::tables::{Frontier, ReadError, Tables};
 use crate::txn::{self, TxnAbort};
@@ -169,6 +171,7 @@ impl State {
             "an entry with the outcome {outcome:?} has changed keys"
         );
 
+        self.current.settle_changes();
         let message = proposal.annotation.message.clone();
         self.current.changes.finish_entry(message, |header| {
             (
@@ -196,7 +199,8 @@ impl State {
 
     /// Makes this the first state of a new cluster, and adds the record of its restore at the entry
     /// `at`. The index of that entry becomes the revision, and etcd's API hides earlier revisions.
-    pub fn start_new_cluster(&mut self, at: Position, wall_unix_ms: u64) {
+    /// The entry repeats what the old cluster has removed `later`.
+    pub fn start_new_cluster(&mut self, at: Position, wall_unix_ms: u64, later: &Removals) {
         let state = &mut self.current;
         let lost = state.next_index()..at.index;
         debug_assert!(
@@ -213,6 +217,10 @@ impl State {
         state.compacted_index = at.index;
         state.write_clock.note_restore();
         let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
+        if state.format() >= Format::PASTS {
+            state.recent_lives = RecentLives::after(at.index);
+        }
+        state.repeat_removals(&header, later);
         state.changes.finish_event(header);
         state.changes.changes_end = at.index.next();
     }
@@ -326,9 +334,14 @@ impl State {
                 self.current.apply_retention(source.index, *retention);
                 Outcome::Applied
             }
+            Command::Forget(forget) => {
+                self.current.upgrade_format(command.format());
+                self.current.apply_forget(forget);
+                Outcome::Applied
+            }
             Command::Erase(key) => {
                 self.current.upgrade_format(command.format());
-                self.current.apply_erasure(source.index, key);
+                self.current.apply_erasures(source.index, [key].into_iter());
                 Outcome::Applied
             }
         };
@@ -354,6 +367,10 @@ impl State {
             && self.current.may_lack_attempt(source.owner, timing)
         {
             repeated = Some(Outcome::WriteIdEvicted);
+        }
+        if let Some(Outcome::Duplicate { position, .. }) = &repeated {
+            self.current
+                .erase_repeated_values(source.index, position.index, command);
         }
         if let Some(outcome) = repeated {
             self.current.advance_write_clock(timing);
@@ -403,6 +420,8 @@ impl State {
             .and_then(|result| Ok(self.txn_outcome(txn, result)?));
         if outcome.is_err() {
             self.current = before;
+        } else {
+            self.current.erase_overtaken_values(source.index, txn);
         }
         outcome_or_failure(outcome)
     }

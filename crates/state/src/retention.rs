@@ -1,7 +1,10 @@
 //! Where the history is cut, and why. Commands, records and snapshots share these types.
 
-use bitacora_types::{Index, names};
+use bitacora_types::{Index, Key, names};
 use bytes::{Buf, BufMut};
+
+/// Retention by size spares this many changes of each key.
+pub(crate) const SPARED_CHANGES_MAX: u64 = 10;
 
 /// Why and where the leader cuts the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +17,28 @@ pub struct Retention {
     pub limit: HistoryLimit,
     /// `None` if it spares no change.
     pub spared: Option<SparedCutoffs>,
+}
+
+/// Keys that lose their spared changes, because their group takes too much space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forget {
+    pub group: KeyGroup,
+    /// At most [`Self::KEYS_MAX`].
+    pub keys: Vec<Key>,
+}
+
+impl Forget {
+    pub const KEYS_MAX: usize = 8192;
+}
+
+/// Keys whose spared changes have a limit of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyGroup {
+    Deleted,
+    /// They exist, and have had large values. Each keeps its last change.
+    LargeEarlier,
+    /// The same, and the last change goes too.
+    LargeLast,
 }
 
 /// From where on the last changes of each key are kept, although they are before the cutoff.

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitacora_types::{
-    Index, IndexEntry, Key, KeyEntry, KeyMetadata, LeaseId, Position, Prefix, Right, Rights, Term,
-    TokenId, TokenName, Value, WriteId,
+    Index, IndexEntry, Key, KeyEntry, KeyMetadata, LeaseId, Position, Prefix, Removals, Right,
+    Rights, Term, TokenId, TokenName, Value, WriteId,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -732,6 +732,7 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     };
     let holds = |entry: Option<&KeyEntry>| {
         let order = match &condition.operand {
+            Operand::Unchanged { .. } => unreachable!("the model has no lives"),
             Operand::Integer(wanted) => {
                 let number = |entry: &KeyEntry| {
                     std::str::from_utf8(entry.value().as_bytes())
@@ -1002,7 +1003,9 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             }
         }
         Command::Upgrade { .. } => Outcome::Noop,
-        Command::Discard(_) | Command::Retention(_) | Command::Erase(_) => Outcome::Applied,
+        Command::Discard(_) | Command::Retention(_) | Command::Erase(_) | Command::Forget(_) => {
+            Outcome::Applied
+        }
         Command::Idempotent { .. } | Command::Cancel { .. } | Command::Token(_) => {
             unreachable!("the model has neither ids nor tokens")
         }
@@ -1350,7 +1353,8 @@ fn a_write_that_a_restore_has_lost_is_applied_again() {
         term: Term::new(1),
         index: Index::new(1000),
     };
-    log.state.start_new_cluster(restore, 0);
+    log.state
+        .start_new_cluster(restore, 0, &Removals::default());
     assert_eq!(log.write("app", "lost", Some(3000)), FIRST_DELETE);
     let saved = log.write("app", "saved", Some(3000));
     assert!(matches!(saved, Outcome::Duplicate { .. }), "{saved:?}");
@@ -1770,8 +1774,8 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
     empty.apply(at(20_002), None).unwrap();
     assert_ne!(state.current().hash(), empty.current().hash());
     state.drop_tokens();
-    state.start_new_cluster(at(30_000), 0);
-    empty.start_new_cluster(at(30_000), 0);
+    state.start_new_cluster(at(30_000), 0, &Removals::default());
+    empty.start_new_cluster(at(30_000), 0, &Removals::default());
     assert_eq!(
         state.current().total_digest(),
         empty.current().total_digest()
@@ -1785,9 +1789,9 @@ fn the_indexes_that_restores_have_skipped_are_not_counted_as_entries() {
     for index in 0..5 {
         state.apply(at(index), None).unwrap();
     }
-    state.start_new_cluster(at(1000), 0);
+    state.start_new_cluster(at(1000), 0, &Removals::default());
     state.apply(at(1001), None).unwrap();
-    state.start_new_cluster(at(2000), 0);
+    state.start_new_cluster(at(2000), 0, &Removals::default());
     let count = |last| state.current().entry_count(Index::new(last));
     assert_eq!(
         [0, 4, 500, 1000, 1001, 2000, 2003].map(count),

@@ -429,6 +429,15 @@ impl Tokens {
         }
     }
 
+    /// Removes a token that the cluster before a restore has removed later. A declared one need not
+    /// exist yet.
+    pub(super) fn repeat_revocation(&mut self, id: TokenId) {
+        self.remove(id);
+        if id.is_declared() {
+            self.add_tombstone(id);
+        }
+    }
+
     /// Removes a token for good: a declared one leaves a tombstone (TN5).
     fn remove(&mut self, id: TokenId) {
         self.resume(id);

@@ -15,7 +15,7 @@ use crate::format::Format;
 use crate::kv::StateView;
 use crate::leases::Lease;
 use crate::tables::ReadError;
-use crate::values::{Load, Values};
+use crate::values::Load;
 
 /// Maximum number of keys that a transaction lists.
 const KEYS_MAX: usize = 10_000;
@@ -172,12 +172,12 @@ impl Executor<'_> {
         };
         let mut entries = state.range(&condition.keys).peekable();
         if entries.peek().is_none() {
-            return Ok(compare(condition, None, &state.values)?);
+            return Ok(compare(condition, None, state)?);
         }
         for (key, entry) in entries {
             let left = self.compared_left.checked_sub(condition.cost(entry));
             self.compared_left = left.ok_or(TxnError::TooManyKeys(COMPARED_MAX))?;
-            if !compare(condition, Some((key, entry)), &state.values)? {
+            if !compare(condition, Some((key, entry)), state)? {
                 return Ok(false);
             }
         }
@@ -407,7 +407,7 @@ fn item_bytes(key: &Key, stored_len: usize) -> usize {
 fn compare(
     condition: &Condition,
     found: Option<(&Key, &IndexEntry)>,
-    values: &Values,
+    state: &StateView,
 ) -> Result<bool, ReadError> {
     let entry = found.map(|(_, entry)| entry);
     let ordering = match &condition.operand {
@@ -419,8 +419,17 @@ fn compare(
                 // The lengths differ, so the values do.
                 return Ok(condition.relation == Relation::NotEqual);
             }
-            let loaded = values.load(key, entry)?;
+            let loaded = state.values.load(key, entry)?;
             loaded.value().as_bytes().cmp(wanted.as_bytes())
+        }
+        Operand::Unchanged {
+            modify_index,
+            read_at,
+        } => {
+            let is_unchanged = |key| state.is_unchanged(&key, *modify_index, *read_at);
+            return Ok(condition.relation == Relation::Equal
+                && *read_at < state.next_index()
+                && condition.key().is_some_and(is_unchanged));
         }
         Operand::Integer(wanted) => {
             let Some(number) = entry.map_or(Some(0), parse_integer) else {

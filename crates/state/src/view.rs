@@ -134,6 +134,16 @@ impl StateView {
         self.tokens.suspended.contains(&id)
     }
 
+    /// The declared tokens that were removed for good.
+    pub fn removed_declarations(&self) -> impl Iterator<Item = TokenId> {
+        self.tokens.tombstones.iter().copied()
+    }
+
+    /// A number that changes with each change of the tokens.
+    pub fn tokens_digest(&self) -> u128 {
+        self.tokens.digest_sum()
+    }
+
     /// How many tokens there are.
     pub fn tokens_len(&self) -> usize {
         self.tokens.by_id.len()

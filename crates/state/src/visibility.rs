@@ -8,15 +8,12 @@ use std::collections::VecDeque;
 use std::iter::Peekable;
 use std::sync::Arc;
 
-use bitacora_types::Index;
+use bitacora_types::{Index, IndexEntry, Key, KeyMetadata};
 
 use crate::kv::StateView;
 use crate::record::{Action, HistoryItem, KeyChange, NumberedItem, RecordHeader, RecordOutcome};
-use crate::retention::Cutoffs;
+use crate::retention::{Cutoffs, SPARED_CHANGES_MAX};
 use crate::tables::ReadError;
-
-/// Retention by size spares this many changes of each key that exists.
-pub const SPARED_CHANGES_MAX: u64 = 10;
 
 /// Decides which items are shown. The state must have applied their entries.
 #[derive(Clone, Copy)]
@@ -66,21 +63,32 @@ impl<'a> HistoryRule<'a> {
         if change.index >= self.cutoffs.records {
             return true;
         }
-        match self.later_versions(change) {
+        match self.later_changes(change) {
             Some(0) => change.index >= self.cutoffs.spared.last_changes,
             Some(1..SPARED_CHANGES_MAX) => change.index >= self.cutoffs.spared.earlier_changes,
             Some(_) | None => false,
         }
     }
 
-    /// How often the key has changed since. `None` if this or a later change has deleted it.
-    fn later_versions(&self, change: &KeyChange) -> Option<u64> {
-        let written = change.after.as_ref()?.metadata();
-        let current = self.view.get(&change.key)?.metadata();
-        if current.create_index != written.create_index {
+    /// How often the key has changed since. `None` if its past does not reach back to this change.
+    fn later_changes(&self, change: &KeyChange) -> Option<u64> {
+        let past = self.view.pasts.get(&change.key);
+        if past.is_some_and(|past| change.index < past.start) {
             return None;
         }
-        current.version.checked_sub(written.version)
+        let written = change.after.as_ref().map(IndexEntry::metadata);
+        let current = self.current(&change.key);
+        match (written, current) {
+            (Some(written), Some(current)) if written.create_index == current.create_index => {
+                current.version.checked_sub(written.version)
+            }
+            _ => past?.later_changes(change, current),
+        }
+    }
+
+    /// The key in its state.
+    pub fn current(&self, key: &Key) -> Option<KeyMetadata> {
+        self.view.get(key).map(IndexEntry::metadata)
     }
 
     /// The items that are shown, as files keep them: without erased values, and before the cutoff
@@ -160,7 +168,7 @@ fn is_purge_by_client(header: &RecordHeader) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_types::{Key, Position, Term, Value};
+    use bitacora_types::{Position, Term, Value};
 
     use super::*;
     use crate::State;
@@ -233,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_ends_the_protection_also_if_the_key_returns() {
+    fn before_format_16_a_delete_ends_the_protection_also_if_the_key_returns() {
         let mut state = State::new();
         put(&mut state, "a", 2);
         cut(&mut state, 0, 0);

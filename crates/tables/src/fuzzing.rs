@@ -158,7 +158,7 @@ fn repair_and_maintain(storage: &Storage, view: &StateView) {
         for cutoffs in [Cutoffs::of_records(cutoff.next()), Cutoffs::all(cutoff)] {
             storage.raise_cutoffs(cutoffs);
             let _ = storage.maintain(&Goals::default(), Some(view));
-            let _ = storage.spared_cutoffs_for_size(0, view, || false);
+            let _ = storage.spared_step_for_size(0, view, &|| false);
         }
     }
 }

@@ -129,17 +129,15 @@ impl Storage {
         Ok(())
     }
 
-    /// Reads a sparse table, and rewrites it if it has garbage.
-    pub(crate) fn sweep_history(
+    /// Rewrites a sparse table that was just weighed, if it has garbage.
+    pub(crate) fn drop_garbage(
         &self,
         writer: &mut Collector,
         durable: &Snapshot,
         rule: HistoryRule<'_>,
         table: &Arc<Table>,
     ) -> io::Result<()> {
-        // A failed read marks the table as damaged.
-        let mut items = table.items(table.meta.start).map_while(Result::ok);
-        if items.all(|found| rule.shows(&found.item)) {
+        if table.weight().unwrap_or_default().garbage == 0 {
             return Ok(());
         }
         self.rewrite_history(writer, durable, rule, slice::from_ref(table))

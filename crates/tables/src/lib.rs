@@ -33,12 +33,14 @@ mod repair;
 mod reuse;
 mod snapshot;
 mod span;
+mod spared_size;
 mod sweep;
 mod table;
 #[cfg(test)]
 mod tests;
 mod transfer;
 mod version;
+mod weight;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -61,6 +63,7 @@ pub use self::import::Import;
 pub use self::maintenance::Goals;
 pub use self::repair::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile};
 pub use self::snapshot::{Progress, Snapshot, TableReport};
+pub use self::spared_size::SparedStep;
 pub use self::transfer::{IncomingSnapshot, OwnTables};
 
 use self::cache::Cache;

@@ -289,7 +289,8 @@ impl Storage {
             HistoryRewrite::Purge => self.purge_history(writer, durable, rule, view),
             HistoryRewrite::Sweep(table) => {
                 writer.sweep.pass(table);
-                self.sweep_history(writer, durable, rule, table)
+                table.weigh(rule, &durable.tables.values);
+                self.drop_garbage(writer, durable, rule, table)
             }
             HistoryRewrite::Merge(tables) => self.rewrite_history(writer, durable, rule, tables),
         }

@@ -23,6 +23,7 @@ use crate::block::{Block, put_record};
 use crate::cache::BlockId;
 use crate::directory::{Directory, File, FileKind, FileWriter};
 use crate::manifest::{TableMeta, invalid};
+use crate::weight::Weight;
 
 /// The length of a block before compression. Only one with a single record or long keys is longer.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -78,6 +79,7 @@ pub(crate) struct Table {
     /// `Some` if the table needs a repair. It then has the ids of the values whose hash is wrong
     /// although the checksum of their block is right.
     pub(crate) damage: Mutex<Option<RoaringTreemap>>,
+    pub(crate) weight: Mutex<Option<Weight>>,
 }
 
 impl Table {
@@ -94,6 +96,7 @@ impl Table {
             file,
             meta: *meta,
             damage,
+            weight: Mutex::default(),
         })
     }
 

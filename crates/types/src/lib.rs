@@ -32,7 +32,9 @@ pub use self::syntax::Syntax;
 pub use self::text::{
     TEXT_FILE_MAX_BYTES, TextError, decode_stream, decode_text, read_bytes, read_pem, read_text,
 };
-pub use self::timeline::{RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};
+pub use self::timeline::{
+    ErasedKey, Removals, RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin,
+};
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
 pub use self::typed::{
     format_duration, is_quoted, parse_duration, parse_index, parse_path, parse_size, whole_ms,

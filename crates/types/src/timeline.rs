@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Index;
+use crate::{Index, Key, TokenId};
 
 /// The identity of a [`Timeline`]: 128 random bits. Its text has 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,6 +77,12 @@ impl Timeline {
         }
     }
 
+    /// Whether it is a restore that has repeated erasures or revocations.
+    pub fn has_removals(&self) -> bool {
+        self.restore()
+            .is_some_and(|restore| !restore.later.is_empty())
+    }
+
     pub const fn restore(&self) -> Option<&RestoreRecord> {
         match &self.origin {
             TimelineOrigin::Restore(restore) => Some(restore),
@@ -86,7 +92,7 @@ impl Timeline {
 }
 
 /// Why a timeline has begun.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TimelineOrigin {
     /// The first election of a cluster that has started empty.
@@ -100,7 +106,7 @@ pub enum TimelineOrigin {
 }
 
 /// All that is needed to repeat a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecord {
     /// The last entry that it has kept.
     pub last: Index,
@@ -108,6 +114,48 @@ pub struct RestoreRecord {
     pub drops_tokens: bool,
     /// The part `CHECK` of the option `restore_to`, if that has applied.
     pub check: Option<u64>,
+    /// What the old cluster has removed after `last`, and the restore has removed too.
+    #[serde(default, skip_serializing_if = "Removals::is_empty")]
+    pub later: Removals,
+}
+
+/// Erasures and revocations.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removals {
+    pub erased: Vec<ErasedKey>,
+    pub revoked: Vec<TokenId>,
+}
+
+impl Removals {
+    pub const fn is_empty(&self) -> bool {
+        self.erased.is_empty() && self.revoked.is_empty()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErasedKey {
+    #[serde(with = "key_base64", rename = "key_base64")]
+    pub key: Key,
+    /// The values that were written before this index are erased.
+    pub values_end: Index,
+}
+
+mod key_base64 {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD as BASE64;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use crate::Key;
+
+    pub(super) fn serialize<S: Serializer>(key: &Key, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_str(&BASE64.encode(key.as_bytes()))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Key, D::Error> {
+        let bytes = BASE64.decode(String::deserialize(input)?);
+        Key::new(bytes.map_err(D::Error::custom)?).map_err(D::Error::custom)
+    }
 }
 
 /// The highest index that a folder has shown of a timeline, at some moment.

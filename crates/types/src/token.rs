@@ -12,7 +12,9 @@ use super::{KEY_MAX_BYTES, ValidationError, is_valid_name, names};
 pub const PREFIXES_MAX: usize = 100;
 
 /// The id of a token, a random number. As text it has 16 hexadecimal digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct TokenId(u64);
 
 impl TokenId {

@@ -58,7 +58,7 @@ pub use recovery::{OpenedLog, RecoveryReport, open};
 pub use request::{Callback, CommitHintBuffer, Queue, Request, Slot, SubmitError};
 pub use scan::TornTail;
 pub use segment::SpareLimit;
-pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, LogEnd, SLOT_MAX_BYTES};
+pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, LogEnd, OldFiles, Rotation, SLOT_MAX_BYTES};
 pub use writer::Writer;
 
 use std::time::Duration;

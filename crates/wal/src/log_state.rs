@@ -153,6 +153,7 @@ impl LogState {
             Operation::TruncateFrom(from) => self.truncate_from(*from),
             Operation::Save(slot, bytes) => self.save_slot(*slot, bytes.clone()),
             Operation::Purge { upto, note } => self.purge(*upto, note.clone()),
+            Operation::Rotate => {}
         }
     }
 }

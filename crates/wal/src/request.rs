@@ -32,6 +32,7 @@ pub(crate) enum Operation {
     TruncateFrom(Index),
     Save(Slot, Bytes),
     Purge { upto: Index, note: Bytes },
+    Rotate,
 }
 
 /// The state that the caller saw. With it, the writer's report about an old request is not mistaken
@@ -56,7 +57,7 @@ impl Request {
     pub fn payload_bytes(&self) -> u64 {
         let bytes = match &self.operation {
             Operation::Append { payloads, .. } => payloads.iter().map(Bytes::len).sum(),
-            Operation::TruncateFrom(_) => 0,
+            Operation::TruncateFrom(_) | Operation::Rotate => 0,
             Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => bytes.len(),
         };
         bytes as u64

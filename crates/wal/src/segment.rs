@@ -137,6 +137,16 @@ pub(crate) struct SparePool {
     active_free_bytes: AtomicU64,
     /// Current maximum number of spares.
     spares_max: AtomicUsize,
+    fresh: Mutex<FreshSegments>,
+}
+
+/// The segments since the last rotation.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FreshSegments {
+    /// No earlier segment becomes a spare.
+    pub(crate) first: u64,
+    /// The names of the segments before this one are durably gone.
+    pub(crate) retired_end: u64,
 }
 
 impl SparePool {
@@ -160,7 +170,29 @@ impl SparePool {
             waits_for_space: AtomicBool::new(false),
             active_free_bytes: AtomicU64::new(0),
             spares_max: AtomicUsize::new(SPARES_MAX),
+            fresh: Mutex::default(),
         }
+    }
+
+    pub(crate) fn fresh_segments(&self) -> FreshSegments {
+        *lock(&self.fresh)
+    }
+
+    /// Replaces the spares, which may have old entries, by a file of zeros for the segment `next`.
+    /// False if the disk has no space for it. The removal is durable when that segment has its name.
+    pub(crate) fn start_afresh(&self, next: u64) -> Result<bool, WalError> {
+        let used = std::mem::take(&mut *lock(&self.ready));
+        for path in used {
+            disk::remove_if_exists(&*self.disk, &path)
+                .map_err(|error| WalError::io("remove", &path, error))?;
+        }
+        let zeroed = match self.create_spare(self.size, |_| Ok(Fill::Allocate)) {
+            Err(error) if error.is_disk_full() => return Ok(false),
+            created => created?,
+        };
+        lock(&self.ready).push_back(zeroed);
+        lock(&self.fresh).first = next;
+        Ok(true)
     }
 
     /// Sets the number of free bytes in the current segment.
@@ -349,6 +381,7 @@ impl SparePool {
             .len()
             .map_err(|error| WalError::io("stat", &path, error))?;
         let is_reusable = length == self.size
+            && segment.id >= self.fresh_segments().first
             && lock(&self.ready).len() < self.spares_max.load(Ordering::Relaxed);
         let kept = is_reusable.then(|| self.next_path());
         let result = match &kept {
@@ -359,6 +392,7 @@ impl SparePool {
         self.disk
             .sync_dir(&self.dir)
             .map_err(|error| WalError::io("sync", &self.dir, error))?;
+        lock(&self.fresh).retired_end = segment.id.saturating_add(1);
         if let Some(spare) = kept {
             lock(&self.ready).push_back(spare);
             self.changed.notify_all();
@@ -502,6 +536,17 @@ impl OffsetIndex {
                 }
             }
         }
+    }
+
+    pub(crate) fn newest_id(&self) -> u64 {
+        self.segments.back().map_or(0, |newest| newest.id)
+    }
+
+    /// The last entry in the segments before the one with this id.
+    pub(crate) fn last_entry_before(&self, id: u64) -> Option<Index> {
+        let earlier = self.segments.iter().take_while(|segment| segment.id < id);
+        let ranges = earlier.filter_map(Segment::index_range);
+        ranges.map(|range| range.last).max()
     }
 
     /// The segment that contains the entry.

@@ -59,6 +59,24 @@ pub struct LogEnd {
     pub synced: Option<Index>,
 }
 
+/// A request of [`Handle::rotate`].
+#[derive(Debug, Clone, Copy)]
+pub struct Rotation {
+    /// The newest segment before it.
+    after_segment: u64,
+}
+
+/// What has become of the files from before a [`Rotation`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OldFiles {
+    /// The disk had no space for a new file.
+    NotRotated,
+    /// They are removed when the log is purged up to `last`.
+    Remain { last: Option<Index> },
+    /// No file has any of their bytes.
+    Removed,
+}
+
 /// State that the handles and the writer share.
 pub(crate) struct View {
     inner: Mutex<Inner>,
@@ -140,7 +158,7 @@ impl Inner {
                     self.advance_generation();
                 }
             }
-            Operation::Save(..) => {}
+            Operation::Save(..) | Operation::Rotate => {}
         }
         debug_assert!(
             !self.cache.is_empty() || self.cached_bytes == 0,
@@ -222,7 +240,7 @@ impl Inner {
         let advances_generation = match operation {
             Operation::TruncateFrom(_) => true,
             Operation::Purge { .. } => after.last_or_purged() != self.content.last_or_purged(),
-            Operation::Append { .. } | Operation::Save(..) => false,
+            Operation::Append { .. } | Operation::Save(..) | Operation::Rotate => false,
         };
         ViewStamp {
             generation: self.generation + u64::from(advances_generation),
@@ -499,6 +517,30 @@ impl Handle {
         self.submit(&Operation::Purge { upto, note }, done)
     }
 
+    /// Continues the log in a new file, removes the spares, and reuses no older file.
+    ///
+    /// # Errors
+    /// The queue is full, or the log is closed or has failed. `done` receives the same error.
+    pub fn rotate(&self, done: Callback) -> Result<Rotation, WalError> {
+        let after_segment = lock(&self.view.inner).positions.newest_id();
+        self.submit(&Operation::Rotate, done)?;
+        Ok(Rotation { after_segment })
+    }
+
+    /// Call it when the rotation is done.
+    pub fn old_files(&self, rotation: Rotation) -> OldFiles {
+        let fresh = self.spares.fresh_segments();
+        if fresh.first <= rotation.after_segment {
+            OldFiles::NotRotated
+        } else if fresh.first <= fresh.retired_end {
+            OldFiles::Removed
+        } else {
+            let inner = lock(&self.view.inner);
+            let last = inner.positions.last_entry_before(fresh.first);
+            OldFiles::Remain { last }
+        }
+    }
+
     /// The last bytes saved in a slot.
     pub fn saved_slot(&self, slot: Slot) -> Option<Bytes> {
         lock(&self.view.inner).content.saved_slot(slot).cloned()
@@ -703,7 +745,7 @@ impl Handle {
             Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => {
                 check_size(bytes.len(), SLOT_MAX_BYTES as u64)
             }
-            Operation::TruncateFrom(_) => Ok(()),
+            Operation::TruncateFrom(_) | Operation::Rotate => Ok(()),
         }
     }
 }

@@ -237,6 +237,7 @@ impl Writer {
                 self.push_record(RecordKind::Truncate, *from, b"")?;
                 self.content.truncate_from(*from);
                 self.pending.changes.push(OffsetChange::TruncateFrom(*from));
+                self.active.retire_due = true;
             }
             Operation::Save(slot, bytes) => {
                 let kind = match slot {
@@ -257,7 +258,23 @@ impl Writer {
                 }
                 self.active.retire_due = true;
             }
+            Operation::Rotate => self.rotate()?,
         }
+        Ok(())
+    }
+
+    /// Starts the next segment in a file that has never had entries, if the disk has space for it.
+    fn rotate(&mut self) -> Result<(), WalError> {
+        self.flush()?;
+        let next = self.active.segment_ref.segment.saturating_add(1);
+        if !self.spares.start_afresh(next)? {
+            return Ok(());
+        }
+        self.roll(0)?;
+        // The older segments can be removed only when this one has the state, and no request may follow.
+        self.repeat_state();
+        self.write_control_record(RecordKind::Marker)?;
+        self.sync_all()?;
         Ok(())
     }
 

@@ -389,6 +389,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .with_write_defaults()
     .query(erase::ERASE_PARAMS)
+    .responses(&[
+        response(200, JSON, "ReceiptOrErasurePlan"),
+        empty_response(204),
+    ])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS]),
     post(
         "/v1/log/{index}/undo",

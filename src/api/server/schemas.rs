@@ -81,6 +81,9 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
         "ReceiptOrUndoPlan": {"anyOf": [
             ref_to("Receipt"), generator.subschema_for::<api::UndoPlan>(),
         ]},
+        "ReceiptOrErasurePlan": {"anyOf": [
+            ref_to("Receipt"), generator.subschema_for::<api::ErasurePlan>(),
+        ]},
         "Changes": {"anyOf": [generator.subschema_for::<api::WatchEvent>(), error]},
         "PlanOrTransfer": {"anyOf": [
             ref_to("Plan"), generator.subschema_for::<api::Transfer>(),
@@ -219,7 +222,8 @@ fn txns() -> Json {
             "op?": with_keywords(string_enum(&["=", "!=", "<", ">"]), json!({"default": "="})),
             "exists?": boolean(), "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
             "number?": {"type": "integer"}, "version?": unsigned(), "create_index?": unsigned(),
-            "modify_index?": unsigned(), "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
+            "modify_index?": unsigned(), "read_at?": unsigned(),
+            "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
         }),
     );
     json!({
@@ -234,6 +238,10 @@ fn txns() -> Json {
         })),
         "Condition": with_keywords(strict_object(condition), json!({
             "allOf": [range(), one_of(OPERAND)], "not": {"required": ["exists", "op"]},
+            "dependentSchemas": {"read_at": {
+                "required": ["modify_index"], "allOf": [one_of(KEY)],
+                "properties": {"op": {"const": "="}},
+            }},
         })),
         "TxnOp": {"oneOf": [
             with_keywords(put, json!({

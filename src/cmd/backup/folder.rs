@@ -29,11 +29,11 @@ pub(super) struct FolderArgs {
     key: KeyArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    pub(super) output: OutputFormat,
 }
 
 impl FolderArgs {
-    fn catalog(&self, stop: &StopToken) -> Result<Catalog, CliError> {
+    pub(super) fn catalog(&self, stop: &StopToken) -> Result<Catalog, CliError> {
         let folder = Folder::open(&self.folder, &self.key.access(stop)?);
         folder
             .and_then(|folder| folder.catalog())

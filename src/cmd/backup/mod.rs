@@ -1,5 +1,6 @@
 //! `bitacora backup FILE`, and its subcommands.
 
+mod erase;
 mod folder;
 
 use std::io::{self, Write};
@@ -29,7 +30,7 @@ use tokio::runtime::Handle;
 
 use super::archive::{
     self, Description, KeyArgs, SelectionArgs, cli_error, describe_history, describe_import,
-    describe_segments,
+    describe_removals, describe_segments,
 };
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
@@ -96,6 +97,14 @@ enum BackupCommand {
         #[command(flatten)]
         folder: folder::FolderArgs,
     },
+    /// Delete the generations of a folder that may have erased values
+    ///
+    /// These are the ones before the last erasure. It refuses until a later full backup is verified,
+    /// and says which times can no longer be restored. It needs the memory and the space in $TMPDIR
+    /// of `backup verify`.
+    ///
+    /// Example: bitacora backup erase /var/backups/bitacora --dry-run
+    Erase(erase::EraseArgs),
     /// Begin a new folder at the `backup_dir` of a cluster whose folder is lost. Deletes nothing
     ///
     /// Nodes save nothing to a folder that they do not recognise, because it may be the mount point
@@ -118,7 +127,7 @@ fn parse_file(text: &str) -> Result<Location, String> {
     text.parse()
 }
 
-/// Saves, verifies or lists backups, chooses a head, or begins a folder.
+/// Saves, verifies, lists or erases backups, chooses a head, or begins a folder.
 ///
 /// # Errors
 /// Fails if the node, its data directory or the backup cannot be read or is corrupt, if the output
@@ -134,6 +143,7 @@ pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
             }),
             _,
         ) => verify(selection.open(file, &key.access(stop)?)?, *output),
+        (Some(BackupCommand::Erase(erase)), _) => erase.run(stop),
         (Some(BackupCommand::List(folder)), _) => folder.list(stop),
         (Some(BackupCommand::Choose { head, folder }), _) => folder.choose(head, stop),
         (Some(BackupCommand::Init { cluster, folder }), _) => folder.init(*cluster, stop),
@@ -151,6 +161,10 @@ fn verify(source: Source, output: OutputFormat) -> Result<Exit, CliError> {
             .map_err(|error| CliError::io("cannot create a directory in $TMPDIR", error))?;
         let (loaded, _) = archive::load(source, dir.path(), HashCheck::Required)?;
         segments = describe_segments(&loaded);
+        let removals = describe_removals(&loaded).text;
+        if !removals.is_empty() {
+            output::print_stderr_verbatim(&removals);
+        }
         loaded.archive
     } else {
         source.verify(&std::env::temp_dir()).map_err(cli_error)?

@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bitacora_os::disk::{self, Disk, DiskFile, FileMetadata, OpenMode, SYNC_INTERVAL_BYTES};
+use bitacora_state::StateView;
 use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
 
+use super::erase::copy_without_erased;
 use super::line;
+use crate::store::erasure::JournalErasures;
 
 /// A power loss can corrupt only this many bytes at the end, because the rest was synced.
 const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_INTERVAL_BYTES;
@@ -17,30 +20,51 @@ const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_INTERVAL_BYTES;
 /// How many bytes of an owner file are read.
 const OWNER_MAX_BYTES: usize = 1024;
 
-/// The content of the hidden file `.NAME.owner` beside the journal. The journal itself names no
-/// node, so that the files of all nodes are equal.
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
+/// The journal itself names no node, so that the files of all nodes are equal.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) node: String,
     pub(super) cluster: String,
 }
 
+/// The content of the hidden file `.NAME.owner` beside the journal.
+#[derive(Serialize, Deserialize)]
+struct OwnerFile {
+    #[serde(flatten)]
+    owner: Owner,
+    /// The journal follows the erasures before this index. 0.4.0 has followed none.
+    erasures_end: Option<Index>,
+    /// The state had forgotten an erasure before the journal could follow it.
+    #[serde(default)]
+    may_have_erased_values: bool,
+}
+
+impl OwnerFile {
+    fn save(&self, disk: &dyn Disk, journal: &Path) -> io::Result<()> {
+        let name = hidden_name(journal, "owner");
+        disk::replace_file(disk, directory(journal), &name, &serde_json::to_vec(self)?)
+    }
+}
+
 /// An open journal that this process has locked.
 pub(super) struct JournalFile {
     path: PathBuf,
+    record: OwnerFile,
+    /// The lines have no value that an entry before this index has erased.
+    erased_until: Index,
     file: Arc<dyn DiskFile>,
     length: u64,
     next_index: Index,
-    _lock: Box<dyn Send + Sync>,
+    lock: Box<dyn Send + Sync>,
 }
 
 impl JournalFile {
     /// Opens or creates the file, and cuts off an incomplete end. If `path` belongs to another
     /// node, uses a name that contains the name of this node.
     pub(super) fn open(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Self> {
-        let path = match read_owner(disk, path)?.filter(|owner| owner.node != me.node) {
+        let path = match read_owner(disk, path)?.filter(|found| found.owner.node != me.node) {
             None => path.to_owned(),
-            Some(owner) => {
+            Some(OwnerFile { owner, .. }) => {
                 let own = with_node_name(path, &me.node);
                 tracing::warn!(
                     event = "journal_taken",
@@ -52,15 +76,86 @@ impl JournalFile {
                 own
             }
         };
-        let lock = claim(disk, &path, me)?;
+        let (lock, record) = claim(disk, &path, me)?;
+        disk::remove_if_exists(disk, &copy_path(&path))?;
         let file = disk.open(&path, OpenMode::Write)?;
         let JournalEnd { length, next_index } = repair(&*file)?;
+        // A line is appended only after the erasures up to its entry were followed.
+        let erased_until = record
+            .erasures_end
+            .map_or(Index::default(), |end| end.max(next_index));
         Ok(Self {
             path,
+            record,
+            erased_until,
             file,
             length,
             next_index,
-            _lock: lock,
+            lock,
+        })
+    }
+
+    /// Replaces the values that `view` has erased since the last call.
+    pub(super) fn erase(&mut self, disk: &dyn Disk, view: &StateView) -> io::Result<()> {
+        if self.length > 0 && self.erased_until < view.erasures_end() {
+            if view.may_lack_erasures(self.erased_until) {
+                self.record.may_have_erased_values = true;
+                self.record.save(disk, &self.path)?;
+            }
+            let copy = copy_path(&self.path);
+            let replaced = self.replace_by_copy(disk, &copy, view);
+            replaced.and(disk::remove_if_exists(disk, &copy))?;
+        }
+        self.erased_until = self.erased_until.max(view.next_index());
+        Ok(())
+    }
+
+    fn replace_by_copy(
+        &mut self,
+        disk: &dyn Disk,
+        path: &Path,
+        view: &StateView,
+    ) -> io::Result<()> {
+        let lock = disk.lock(path)?;
+        let copy = disk.open(path, OpenMode::Write)?;
+        let Some(length) = copy_without_erased(&*self.file, &*copy, view)? else {
+            return Ok(());
+        };
+        if let Err(error) = disk.copy_access(&self.path, path) {
+            tracing::warn!(event = "journal_failed", %error, "only the node can read ARCHIVO_LOG now");
+        }
+        copy.sync_data()?;
+        disk.rename(path, &self.path)?;
+        disk.sync_dir(directory(path))?;
+        self.lock = lock;
+        self.file = copy;
+        self.length = length;
+        Ok(())
+    }
+
+    /// Records that the file follows the erasures before `end`, and has the lines up to them.
+    pub(super) fn finish_erasures(
+        &mut self,
+        disk: &dyn Disk,
+        end: Index,
+    ) -> io::Result<JournalErasures> {
+        let dir = directory(&self.path);
+        // After a power loss, a state that is still replaying its log would write the lines again.
+        self.file.sync_data()?;
+        self.record.erasures_end = self.record.erasures_end.max(Some(end));
+        self.record.save(disk, &self.path)?;
+
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let mut unerased_files = disk.list(dir)?;
+        unerased_files.retain(|other| match other.strip_prefix(&*name) {
+            Some("") => self.record.may_have_erased_values,
+            // A rotated file has a number or a date after the name.
+            Some(suffix) => suffix.starts_with(['.', '-']),
+            None => false,
+        });
+        Ok(JournalErasures {
+            end,
+            unerased_files,
         })
     }
 
@@ -84,7 +179,11 @@ impl JournalFile {
 }
 
 /// Locks the file and records this node as its owner. A file with foreign content is renamed first.
-fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + Sync>> {
+fn claim(
+    disk: &dyn Disk,
+    path: &Path,
+    me: &Owner,
+) -> io::Result<(Box<dyn Send + Sync>, OwnerFile)> {
     let in_use = || io::Error::other("another node is using the file");
     let lock = || match disk.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
@@ -101,12 +200,14 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
 
     let mut locked = lock()?;
     match read_owner(disk, path)? {
-        Some(owner) if owner == *me && !is_empty => return Ok(locked),
-        Some(owner) if owner.node != me.node => return Err(in_use()),
+        // A file that somebody has removed takes its record with it.
+        Some(record) if record.owner == *me && found.is_some() && !is_empty => {
+            return Ok((locked, record));
+        }
+        Some(record) if record.owner.node != me.node => return Err(in_use()),
         _ => {}
     }
 
-    let dir = path.parent().unwrap_or(path);
     if found.is_some() {
         if is_empty {
             // A tool that rotates logs may have created it with a mode that lets others read it.
@@ -114,13 +215,18 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
         } else {
             rotate(disk, path)?;
         }
-        disk.sync_dir(dir)?;
+        disk.sync_dir(directory(path))?;
         // The lock is on the old file. Locking the path again creates the new one.
         drop(locked);
         locked = lock()?;
     }
-    disk::replace_file(disk, dir, &owner_name(path), &serde_json::to_vec(me)?)?;
-    Ok(locked)
+    let record = OwnerFile {
+        owner: me.clone(),
+        erasures_end: Some(Index::default()),
+        may_have_erased_values: false,
+    };
+    record.save(disk, path)?;
+    Ok((locked, record))
 }
 
 /// Renames a file to the first free one of `NAME.1`, `NAME.2` and so on.
@@ -154,13 +260,31 @@ fn metadata_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<Option<FileMet
     }
 }
 
-fn owner_name(path: &Path) -> String {
-    format!(".{}.owner", path.file_name().unwrap_or_default().display())
+fn directory(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    }
+}
+
+fn hidden_name(path: &Path, extension: &str) -> String {
+    format!(
+        ".{}.{extension}",
+        path.file_name().unwrap_or_default().display()
+    )
+}
+
+/// Where the copy without erased values is written.
+fn copy_path(path: &Path) -> PathBuf {
+    path.with_file_name(hidden_name(path, "erasing"))
 }
 
 /// `None` if the file has no owner, or if that record is corrupt.
-fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
-    let file = match disk.open(&path.with_file_name(owner_name(path)), OpenMode::Read) {
+fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<OwnerFile>> {
+    let file = match disk.open(
+        &path.with_file_name(hidden_name(path, "owner")),
+        OpenMode::Read,
+    ) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };

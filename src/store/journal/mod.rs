@@ -8,9 +8,11 @@
 //! - The lines have no gap and no duplicate, even after a crash. If the history no longer has
 //!   some entries, one line says which.
 //! - The line of an entry is the same on all nodes.
+//! - Only an erasure changes a line, and only its values.
 //! - A file belongs to one node of one cluster.
 //! - If the file cannot be written, the node warns, continues, and tries again.
 
+mod erase;
 mod file;
 mod line;
 
@@ -20,13 +22,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::disk::Disk;
+use bitacora_os::lock;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{ChangePage, KeyChange, Load, ReadError, StateView};
+use bitacora_state::{ReadError, StateView};
 use bitacora_tasks::{OnError, TaskFailure, Tasks};
-use bitacora_types::{Index, KeyEntry};
+use bitacora_types::Index;
 
 use self::file::{JournalFile, Owner};
 use super::Store;
+use super::erasure::JournalErasures;
 
 /// Pause after each round, in which the next writes gather.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
@@ -50,7 +54,9 @@ impl Store {
             owner,
             file: None,
             has_failed: false,
+            erasures: JournalErasures::default(),
         };
+        *lock(&self.inner.journal_erasures) = Some(journal.erasures.clone());
         tasks.spawn(
             "journal",
             OnError::Log,
@@ -66,16 +72,11 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
         // After a stop request, one more round writes what has been applied until then.
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
-        let view = store
-            .inner
-            .consensus
-            .raft
-            .view()
-            .blocking()
-            .with_discarded();
+        let view = store.inner.consensus.raft.view().blocking();
         journal = tasks
             .spawn_blocking("journal-write", move || journal.update(&view))
             .await?;
+        *lock(&store.inner.journal_erasures) = Some(journal.erasures.clone());
         if is_last_round {
             return Ok(());
         }
@@ -98,6 +99,7 @@ struct Journal {
     owner: Owner,
     file: Option<JournalFile>,
     has_failed: bool,
+    erasures: JournalErasures,
 }
 
 impl Journal {
@@ -132,8 +134,19 @@ impl Journal {
             Some(file) => file,
             None => JournalFile::open(&*self.disk, &self.path, &self.owner)?,
         };
+        let disk = &*self.disk;
+        file.erase(disk, view)?;
+        // Records that are no longer shown may have values whose erasure the state has forgotten.
+        let readable = if view.may_lack_erasures(file.next_index()) {
+            view.clone()
+        } else {
+            view.clone().with_discarded()
+        };
         while file.next_index() < view.next_index() {
-            append_batch(&mut file, view)?;
+            append_batch(&mut file, &readable)?;
+        }
+        if self.erasures.end < view.erasures_end() {
+            self.erasures = file.finish_erasures(disk, view.erasures_end())?;
         }
         self.file = Some(file);
         Ok(())
@@ -144,16 +157,10 @@ impl Journal {
 fn append_batch(file: &mut JournalFile, view: &StateView) -> io::Result<()> {
     let from = file.next_index();
     match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-        Ok(mut page) => {
-            if let Some(index) = first_erased(view, &page)? {
-                page.changes.retain(|change| change.index < index);
-                let mut lines = line::encode_writes(&load_new_values(view, page.changes)?)?;
-                lines.extend(line::encode_gap(index..index.next())?);
-                return file.append(&lines, index.next());
-            }
+        Ok(page) => {
             let lines = match page.large {
                 Some(index) => encode_large_record(view, index)?,
-                None => line::encode_writes(&load_new_values(view, page.changes)?)?,
+                None => line::encode_writes(view, &page.changes)?,
             };
             file.append(&lines, page.next)
         }
@@ -164,43 +171,14 @@ fn append_batch(file: &mut JournalFile, view: &StateView) -> io::Result<()> {
     }
 }
 
-/// The first entry of a page that has written a value which is erased now.
-fn first_erased(view: &StateView, page: &ChangePage) -> io::Result<Option<Index>> {
-    let large = page
-        .large
-        .into_iter()
-        .flat_map(|index| view.record_changes(index));
-    for change in page.changes.iter().cloned().map(Ok).chain(large) {
-        let change = change.map_err(io::Error::other)?;
-        if let Some(entry) = &change.after
-            && view.values().check_not_erased(&change.key, entry).is_err()
-        {
-            return Ok(Some(change.index));
-        }
-    }
-    Ok(None)
-}
-
 /// Encodes a record change by change. Only the line stays in memory, and that is far smaller than
 /// the record of a large delete.
 fn encode_large_record(view: &StateView, index: Index) -> io::Result<Vec<u8>> {
     let mut line = line::WriteLine::default();
     for change in view.record_changes(index) {
-        let change = change.map_err(io::Error::other)?;
-        line.extend(&load_new_values(view, vec![change])?);
+        line.add(view, &change.map_err(io::Error::other)?)?;
     }
     let mut text = Vec::new();
     line.append_to(&mut text)?;
     Ok(text)
-}
-
-/// Loads the values after the changes. The journal does not need those before them.
-fn load_new_values(
-    view: &StateView,
-    mut changes: Vec<KeyChange>,
-) -> io::Result<Vec<KeyChange<KeyEntry>>> {
-    for change in &mut changes {
-        change.before = None;
-    }
-    changes.load(view.values()).map_err(io::Error::other)
 }

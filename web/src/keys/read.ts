@@ -91,8 +91,14 @@ export const hasSameValue = (one?: Item, other?: Item) =>
 export const hasSameExpiry = (one?: Version, other?: Version) =>
     JSON.stringify(one?.expiry) === JSON.stringify(other?.expiry);
 
+/** The index of the last write that any client has seen. */
+export async function readIndex(scope: Scope, signal: AbortSignal) {
+    const page = await readPage({ ...scope, limit: 1, keys_only: true }, signal);
+    return page.index ?? 0;
+}
+
 /** All keys of a scope, at the index of the first page. */
-async function* readAll(scope: Scope, from: number | undefined, signal: AbortSignal) {
+async function* readAll(scope: Query, from: number | undefined, signal: AbortSignal) {
     let at = from;
     let cursor: string | undefined;
     do {
@@ -113,15 +119,18 @@ export interface Pair {
 export const isUnchanged = ({ from, to }: Pair) =>
     hasSameValue(from, to) && hasSameExpiry(from, to);
 
-/** Each key of a scope after two records, in order. Undefined is the present. */
+/**
+ * Each key of a scope after two records, in order. Undefined is the present. The keys `to`
+ * follow the erasures up to the index `min`.
+ */
 export async function* readPairs(
     scope: Scope,
-    indexes: { from?: number; to?: number },
+    indexes: { from?: number; to?: number; min?: number },
     signal: AbortSignal,
     onProgress: (keys: number) => void,
 ): AsyncGenerator<Pair> {
     const fromKeys = readAll(scope, indexes.from, signal);
-    const toKeys = readAll(scope, indexes.to, signal);
+    const toKeys = readAll({ ...scope, min_index: indexes.min }, indexes.to, signal);
     let from = (await fromKeys.next()).value;
     let to = (await toKeys.next()).value;
     for (let keys = 1; from || to; keys++) {

@@ -10,7 +10,7 @@ import { isStill, transaction } from './transaction';
 const KEYS_MAX = 2048;
 const MAX_BYTES = 3 << 20;
 /** The JSON of a condition and an operation, without keys and values. */
-const CHANGE_OVERHEAD_BYTES = 192;
+const CHANGE_OVERHEAD_BYTES = 224;
 /** The TTLs that the HTTP API grants. etcd's API grants others. */
 const TTL_MIN_MS = 1000;
 const TTL_MAX_MS = 365 * 24 * 3600 * 1000;
@@ -57,6 +57,8 @@ export class Plan {
     constructor(
         readonly prunes: boolean,
         private readonly mayEdit: (key: Bytes) => boolean,
+        /** No write overtakes a change or an erasure of its key after this entry. */
+        readonly readAt: number,
     ) {}
 
     add(pair: Pair) {
@@ -98,8 +100,8 @@ function operation({ name, to }: Pair) {
 }
 
 /** Makes all these changes, or none. */
-export const toRequest = (changes: Pair[]) =>
+export const toRequest = (changes: Pair[], readAt: number) =>
     transaction(
-        changes.map(({ name, from }) => isStill(name, from)),
+        changes.map(({ name, from }) => ({ ...isStill(name, from), read_at: readAt })),
         changes.map(operation),
     );

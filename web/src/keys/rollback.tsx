@@ -12,7 +12,7 @@ import { type Scope, useSession } from '../lib/session';
 import { canPass, quote } from '../lib/shell';
 import type { Receipt } from '../lib/types';
 import { describeProgress, describeScope, Moment, pairToDiff } from './parts';
-import { type Pair, readPairs } from './read';
+import { type Pair, readIndex, readPairs } from './read';
 import { type LeftAlone, Plan, toRequest } from './rollback-plan';
 
 const CONTENT_TOO_LARGE = 413;
@@ -148,8 +148,9 @@ export function RollbackDialog(props: Props) {
     /** A plan that the node has found too large. */
     const [refused, setRefused] = useState<Plan>();
     const load = async (signal: AbortSignal) => {
-        const plan = new Plan(prunes, session.mayEdit);
-        for await (const pair of readPairs(scope, { to }, signal, setProgress)) plan.add(pair);
+        const plan = new Plan(prunes, session.mayEdit, await readIndex(scope, signal));
+        const pairs = readPairs(scope, { to, min: plan.readAt }, signal, setProgress);
+        for await (const pair of pairs) plan.add(pair);
         return plan;
     };
     const { value, isCurrent, problem } = useLoad(load, [prunes, conflicts]);
@@ -160,7 +161,10 @@ export function RollbackDialog(props: Props) {
         () => (fits ? plan.changes.filter(isChosen) : []),
         [plan, fits, excluded],
     );
-    const request = useMemo(() => (chosen.length ? toRequest(chosen) : undefined), [chosen]);
+    const request = useMemo(
+        () => (chosen.length ? toRequest(chosen, plan!.readAt) : undefined),
+        [chosen],
+    );
 
     const checkbox = (pair: Pair) => {
         const others = excluded.filter((it) => compareBytes(it, pair.name));

@@ -118,8 +118,8 @@ export function HistoryStart() {
     return (
         <p class="foot hint">
             {t(
-                `Before record ${problem.first_index}, at most the last ten changes of each existing key are kept.`,
-                `Antes del registro ${problem.first_index} se conservan, como mucho, los diez últimos cambios de cada clave que existe.`,
+                `Before record ${problem.first_index}, at most the last ten changes of each key are kept.`,
+                `Antes del registro ${problem.first_index} se conservan, como mucho, los diez últimos cambios de cada clave.`,
             )}
         </p>
     );

@@ -129,7 +129,7 @@ impl Catalog {
             .filter_map(|ancestor| ancestor.timeline)
         {
             let inherited = timeline.inherited();
-            return match timeline.origin {
+            return match &timeline.origin {
                 TimelineOrigin::Election if self.lineage.is_successor(timeline) => continue,
                 TimelineOrigin::Election => {
                     format!("started from a copy of the disks at index {inherited}")

@@ -9,7 +9,7 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use bitacora_types::{Index, Timeline, TimelineId};
+use bitacora_types::{ClusterId, Index, Timeline, TimelineId};
 use itertools::Itertools;
 
 pub use self::branch::{Branch, Standing};
@@ -244,6 +244,10 @@ impl Catalog {
     pub(crate) fn add_lineage(&mut self, writer: TimelineId, note: &LineageNote) {
         self.lineage.add_note(writer, note);
         self.clusters.insert(writer, note.cluster_id.clone());
+    }
+
+    pub(crate) fn cluster_of(&self, timeline: TimelineId) -> Option<ClusterId> {
+        self.clusters.get(&timeline)?.parse().ok()
     }
 
     /// Why the lineage may be incomplete: a file that may count could not be read.

@@ -32,7 +32,9 @@ pub(crate) use self::note::{Choice, Closed, LineageNote, NOTE_TIMELINES_MAX, Not
 pub(crate) use self::segment::{Segment, SegmentHeader, SegmentReader, entry_digest};
 
 /// Maximum length of a line of the header.
-const LINE_MAX_BYTES: u64 = 1 << 20;
+const LINE_MAX_BYTES: u64 = 8 << 20;
+/// The JSON of the removals of one restore. With the rest of its note, it fits into a line.
+pub(crate) const REMOVALS_MAX_BYTES: usize = 6 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -53,7 +53,14 @@ pub(crate) struct Closed {
 
 impl Note {
     pub(crate) fn encode(&self) -> io::Result<Bytes> {
-        encode_header(FORMAT, Format::TIMELINES, self)
+        // An older release would ignore the removals.
+        let format = match self {
+            Self::Lineage(note) if note.timelines.iter().any(Timeline::has_removals) => {
+                Format::PASTS
+            }
+            _ => Format::TIMELINES,
+        };
+        encode_header(FORMAT, format, self)
     }
 
     pub(crate) fn decode(mut reader: impl BufRead) -> Result<Self, BackupError> {

@@ -8,6 +8,8 @@
 //!   tokens and lease ids derive from indexes. `clock` has the assumptions.
 
 mod clock;
+mod erase;
+mod look_ahead;
 mod plan;
 mod replay;
 mod source;
@@ -23,19 +25,24 @@ use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_state::{DiscardValues, State};
 use bitacora_tables::Storage;
-use bitacora_types::{Index, Position, RestoreRecord, Term, Timeline, TimelineId, TimelineOrigin};
+use bitacora_types::{
+    Index, Key, Position, Removals, RestoreRecord, Term, Timeline, TimelineId, TimelineOrigin,
+};
 
 pub(crate) use self::clock::CLOCK_SKEW_MAX_MS;
 pub use self::clock::WrongClock;
+pub use self::erase::{ErasedGenerations, LostSpan};
+pub use self::look_ahead::{Scratch, Unread};
 pub use self::plan::{Selection, Target};
 pub use self::replay::Replayed;
 pub use self::source::{HashCheck, Source};
 
 use self::clock::Sample;
+use self::look_ahead::Later;
 use self::plan::Succession;
 use self::source::Opened;
 use crate::Error;
-use crate::format::{self, BackupHeader, BackupSummary};
+use crate::format::{self, BackupHeader, BackupSummary, REMOVALS_MAX_BYTES};
 
 /// A file that was read and verified.
 pub enum Archive {
@@ -118,10 +125,18 @@ impl Loader<'_> {
     /// Tables are written before the source is known to be good. After an error, the caller must
     /// remove them.
     pub fn load(self, mut source: Source) -> Result<Loaded, Error> {
-        let storage = create_storage(&source.access.os, self.data_dir, self.table_bytes)
-            .map_err(Error::data_dir)?;
         let name = source.name.clone();
         let plan = source.plan.take();
+        // First, so that only one state is in memory at a time.
+        let later = match &plan {
+            Some(plan) if source.repeats_removals => plan.look_ahead(Scratch {
+                dir: self.data_dir,
+                table_bytes: self.table_bytes,
+            })?,
+            _ => Later::default(),
+        };
+        let storage = create_storage(&source.access.os, self.data_dir, self.table_bytes)
+            .map_err(Error::data_dir)?;
         let succession = std::mem::take(&mut source.succession);
         let held_max_bytes = source.access.expanded_max_bytes();
 
@@ -136,7 +151,7 @@ impl Loader<'_> {
                 let on_header = |header: &BackupHeader| (self.progress)(Progress::Loading(header));
                 let (summary, state) =
                     format::import(reader, &mut tables, held_max_bytes, on_header)
-                        .map_err(|error| Error::decoding(name, error))?;
+                        .map_err(|error| Error::decoding(name.clone(), error))?;
                 (Archive::Backup(Box::new(summary)), state)
             }
         };
@@ -148,7 +163,18 @@ impl Loader<'_> {
             replayed = Some(plan.replay(&mut state, &storage, self.progress)?);
             samples = plan.samples()?;
         }
+        let removals = later.removals(state.current());
+        if serde_json::to_vec(&removals).is_ok_and(|json| json.len() > REMOVALS_MAX_BYTES) {
+            let reason = format!(
+                "{} keys were erased later, which is more than a restore can record. Restore a \
+                 later point, or use --ignore-later-removals and erase them again",
+                removals.erased.len()
+            );
+            return Err(Error::Unsupported { name, reason });
+        }
         Ok(Loaded {
+            removals,
+            unread: later.unread,
             archive,
             replayed,
             state,
@@ -168,6 +194,10 @@ pub struct Loaded {
     pub state: State,
     /// Whether the new cluster starts without the tokens of `state`.
     pub drops_tokens: bool,
+    /// The later erasures and revocations. `state` does not follow them yet.
+    pub removals: Removals,
+    /// There may be more of them in these entries.
+    pub unread: Vec<Unread>,
     pub(crate) storage: Storage,
     succession: Succession,
     samples: Vec<Sample>,
@@ -177,6 +207,20 @@ impl Loaded {
     /// The last entry of the old cluster that the state has.
     pub fn last(&self) -> Position {
         last_position(&self.state)
+    }
+
+    /// The keys that the new cluster lacks, because their values were erased later.
+    pub fn left_out_keys(&self) -> impl Iterator<Item = &Key> {
+        let erased = self.removals.erased.iter();
+        let left_out = erased.filter(|erased| self.state.current().has_erased_value(erased));
+        left_out.map(|erased| &erased.key)
+    }
+
+    /// The names of the tokens of `state` that were revoked or replaced later, or have expired.
+    pub fn revoked_tokens(&self) -> impl Iterator<Item = &str> {
+        let tokens = self.state.current().tokens();
+        let revoked = tokens.filter(|(id, _)| self.removals.revoked.contains(id));
+        revoked.map(|(_, token)| token.name.as_str())
     }
 
     /// The index at which the new cluster continues, if the restore happens now.
@@ -229,6 +273,7 @@ impl Loaded {
                 unix_ms: os.clock.wall_unix_ms(),
                 drops_tokens: self.drops_tokens,
                 check: self.succession.check,
+                later: self.removals.clone(),
             }),
             superseded: self.succession.superseded.clone(),
         }
@@ -256,6 +301,6 @@ pub(crate) fn apply_restore(state: &mut State, timeline: Timeline) {
         term: last_position(state).term,
         index: timeline.first,
     };
-    state.start_new_cluster(at, restore.unix_ms);
+    state.start_new_cluster(at, restore.unix_ms, &restore.later);
     state.begin_timeline(timeline);
 }

@@ -2,10 +2,12 @@
 
 use std::io;
 
+use bitacora_state::command::Command;
 use bitacora_state::{EntryContent, State};
 use bitacora_tables::Storage;
 use bitacora_types::{Index, Position, TimelineId};
 
+use super::look_ahead::{Later, Unread};
 use super::plan::Plan;
 use super::{Progress, apply_restore, last_position};
 use crate::catalog::{PathRun, SegmentFile, Step};
@@ -30,45 +32,39 @@ impl Plan {
         storage: &Storage,
         progress: &mut dyn FnMut(Progress<'_>),
     ) -> Result<Replayed, Error> {
-        let last = last_position(state).index;
-        let mut replay = Replay {
-            plan: self,
-            state_max_bytes: state.current().estimated_bytes()
-                + self.catalog.folder.access.expanded_max_bytes(),
-            state,
-            storage,
-            done: Replayed {
-                head: self.head,
-                segments: 0,
-                entries: 0,
-                last,
-            },
-            checked: last,
-            obstacle: None,
-            mismatch: None,
-        };
-        for step in self.catalog.path(self.head) {
-            match step {
-                Step::Run(PathRun { run, limit }) => {
-                    let limit = limit.min(self.last);
-                    replay.add_run(PathRun { run, limit }, progress)?;
-                }
-                Step::Restore(restore) => {
-                    let last = replay.done.last;
-                    if restore.inherited() == last
-                        && last < restore.first
-                        && restore.first <= self.last
-                    {
-                        apply_restore(replay.state, restore.clone());
-                        replay.advance(restore.first);
-                    }
-                }
-            }
-        }
+        let mut replay = Replay::new(self, state, storage, self.last);
+        replay.run(progress)?;
         let replayed = replay.finish()?;
         self.check_not_continued()?;
         self.confirm_time(state.view())?;
         Ok(replayed)
+    }
+
+    /// Brings `state` towards the entry `end`, and adds the erasures after the last index of this plan
+    /// to `later`. Says why if it does not arrive.
+    pub(super) fn replay_ahead(
+        &self,
+        state: &mut State,
+        storage: &Storage,
+        end: Index,
+        later: &mut Later,
+    ) -> Result<Option<Unread>, Error> {
+        let mut replay = Replay::new(self, state, storage, end);
+        replay.later = Some(later);
+        let ran = replay.run(&mut |_| {});
+        let reached = replay.done.last;
+        match ran.and_then(|()| replay.finish()) {
+            Ok(_) => Ok(None),
+            Err(error @ Error::Io { .. }) => Err(error),
+            Err(Error::Incomplete { reason, last, .. }) => Ok(Some(Unread {
+                after: last,
+                reason,
+            })),
+            Err(error) => Ok(Some(Unread {
+                after: reached,
+                reason: error.to_string(),
+            })),
+        }
     }
 }
 
@@ -76,6 +72,10 @@ impl Plan {
 struct Replay<'a> {
     plan: &'a Plan,
     state: &'a mut State,
+    /// The last entry to apply.
+    end: Index,
+    /// Gets the erasures that follow the plan.
+    later: Option<&'a mut Later>,
     state_max_bytes: u64,
     storage: &'a Storage,
     done: Replayed,
@@ -95,7 +95,52 @@ enum SegmentError {
     Fatal(Error),
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
+    fn new(plan: &'a Plan, state: &'a mut State, storage: &'a Storage, end: Index) -> Self {
+        let last = last_position(state).index;
+        Self {
+            plan,
+            end,
+            later: None,
+            state_max_bytes: state.current().estimated_bytes()
+                + plan.catalog.folder.access.expanded_max_bytes(),
+            state,
+            storage,
+            done: Replayed {
+                head: plan.head,
+                segments: 0,
+                entries: 0,
+                last,
+            },
+            checked: last,
+            obstacle: None,
+            mismatch: None,
+        }
+    }
+
+    /// Replays the runs and the restores on the path, as far as they go.
+    fn run(&mut self, progress: &mut dyn FnMut(Progress<'_>)) -> Result<(), Error> {
+        for step in self.plan.catalog.path(self.plan.head) {
+            match step {
+                Step::Run(PathRun { run, limit }) => {
+                    let limit = limit.min(self.end);
+                    self.add_run(PathRun { run, limit }, progress)?;
+                }
+                Step::Restore(restore) => {
+                    let last = self.done.last;
+                    if restore.inherited() == last
+                        && last < restore.first
+                        && restore.first <= self.end
+                    {
+                        apply_restore(self.state, restore.clone());
+                        self.advance(restore.first);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Replays the segments of one run, up to its limit or its first gap.
     fn add_run(
         &mut self,
@@ -167,9 +212,20 @@ impl Replay<'_> {
     }
 
     fn apply(&mut self, at: Position, content: EntryContent) -> io::Result<()> {
+        let to_erase = match content.command().map(Command::without_write_id) {
+            Some(Command::Erase(key)) if at.index > self.plan.last => Some(key.clone()),
+            _ => None,
+        };
         self.state
             .apply_blocking(at, content)
             .map_err(io::Error::other)?;
+        if let Some(key) = to_erase
+            && let Some(later) = &mut self.later
+            && let Some(erasure) = self.state.current().erasure(&key)
+            && erasure.index == at.index
+        {
+            later.add_erasure(&key, erasure.values_end);
+        }
         if self.storage.is_flush_due(self.state.current()) {
             self.storage.flush(self.state.current())?;
             self.storage.attach(self.state);
@@ -206,11 +262,11 @@ impl Replay<'_> {
             let reason = format!("after {name}, the state differs from that of the leader");
             return Err(self.plan.incomplete(reason, self.checked));
         }
-        if last != self.plan.last {
-            let reason = format!(
-                "{reason}. The restore should reach index {}",
-                self.plan.last
-            );
+        if last != self.end {
+            let reason = match self.later {
+                Some(_) => reason,
+                None => format!("{reason}. The restore should reach index {}", self.end),
+            };
             return Err(self.plan.incomplete(reason, last));
         }
         Ok(self.done)

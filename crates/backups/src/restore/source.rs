@@ -30,6 +30,8 @@ pub struct Source {
     pub reader: Box<dyn Read>,
     /// The id of the key that has encrypted it.
     pub key_id: Option<String>,
+    /// Whether a restore to an earlier point repeats the later erasures and revocations.
+    pub repeats_removals: bool,
     /// The same bytes, if they are a regular file, which can seek.
     file: Option<File>,
     /// The segments that follow it.
@@ -144,6 +146,7 @@ impl Source {
             length: None,
             reader: content.reader,
             key_id: content.key_id,
+            repeats_removals: true,
             file: None,
             plan: None,
             succession: Succession::default(),

@@ -19,6 +19,7 @@ use bitacora_consensus::archive::StateCopy;
 use bitacora_consensus::raft::Raft;
 use bitacora_consensus::{Consensus, Role};
 use bitacora_os::{Os, lock};
+use bitacora_state::StateView;
 use bitacora_tasks::{OnError, StopToken, TaskFailure, Tasks};
 use bitacora_telemetry::Metrics;
 use bitacora_types::{ClusterId, Index, TimelineId};
@@ -27,7 +28,7 @@ use tokio::time::timeout;
 use self::known_folder::KnownFolder;
 use self::task::{Task, write_full};
 use self::writer::{UploadEnd, Writer};
-use crate::{Access, Backup, Content, Error};
+use crate::{Access, Backup, Catalog, Content, Error};
 
 const DAY_MS: u64 = 86_400_000;
 /// What to do if a backup that was just taken is not valid.
@@ -82,6 +83,8 @@ struct Shared {
     lag: Option<Duration>,
     conflict: Option<String>,
     timeline: Option<TimelineId>,
+    /// The last survey of this leader.
+    catalog: Option<Arc<Catalog>>,
 }
 
 /// The backups of one node. Clones share state.
@@ -188,6 +191,19 @@ impl Schedule {
             saved,
             lag: shared.lag,
         }
+    }
+
+    /// On the leader, after an erasure: how many generations may have the erased values.
+    pub fn generations_before_erasure(&self) -> Option<usize> {
+        let end = self.raft().with_state(StateView::erasures_end);
+        if end == Index::default() {
+            return None;
+        }
+        let shared = lock(&self.inner.shared);
+        let catalog = shared.catalog.clone()?;
+        let timeline = shared.timeline?;
+        drop(shared);
+        Some(catalog.generations_before(timeline, end))
     }
 
     /// Uploads the applied entries that the folder lacks, and a full backup if a restore needs one.

@@ -9,7 +9,7 @@ use super::DAY_MS;
 use crate::catalog::{PathRun, Run};
 use crate::folder::incomplete_target;
 use crate::format::RunName;
-use crate::{Catalog, Error, Folder};
+use crate::{Catalog, Error, Folder, LostSpan};
 
 /// This many of the newest backups are deleted last, whatever their day.
 const NEWEST_KEPT: usize = 2;
@@ -151,6 +151,40 @@ impl<'a> Prunable<'a> {
             result = result.and(deleted);
         }
         result
+    }
+
+    /// The generations whose full backup is before the entry that ends at `erasures_end`, and the
+    /// first one after them. `None` if there is no later one.
+    fn split_at_erasure(&self, erasures_end: Index) -> Option<(&[Generation<'a>], &'a Run)> {
+        let is_before = |run: &Run| run.name.index.next() < erasures_end;
+        let count = self.generations.partition_point(|it| is_before(it.base));
+        let (earlier, later) = self.generations.split_at(count);
+        Some((earlier, later.first()?.base))
+    }
+
+    /// What [`Self::delete_before`] would delete.
+    pub(crate) fn span_before(&self, erasures_end: Index) -> Option<LostSpan> {
+        let (earlier, kept) = self.split_at_erasure(erasures_end)?;
+        Some(LostSpan {
+            generations: earlier.len(),
+            first_unix_ms: earlier.first()?.base.created_unix_ms(),
+            end_unix_ms: kept.created_unix_ms(),
+            end_index: kept.name.index,
+        })
+    }
+
+    /// Deletes the generations that begin before an erasure, the oldest first.
+    pub(crate) fn delete_before(&self, erasures_end: Index) -> Result<(), Error> {
+        let Some((earlier, _)) = self.split_at_erasure(erasures_end) else {
+            return Ok(());
+        };
+        let folder = &self.catalog.folder;
+        for base in &self.shared_bases {
+            verify_again(folder, base)?;
+        }
+        earlier
+            .iter()
+            .try_for_each(|generation| generation.delete(folder))
     }
 
     /// Removes the temporary files that earlier leaders have left in a directory. In a bucket, only

@@ -72,6 +72,10 @@ impl Survey<'_> {
             && let Some(timeline) = timelines.next()
         {
             named += 1 + timeline.superseded.len();
+            // They may take most of a note.
+            if timeline.has_removals() {
+                named += NOTE_TIMELINES_MAX;
+            }
             let parent = timeline
                 .parent
                 .map(|parent| self.catalog.lineage.with_end(parent));

@@ -7,7 +7,7 @@ use bitacora_consensus::archive::{StateCopy, has_entries_after};
 use bitacora_os::{disk, lock};
 use bitacora_state::StateView;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::{ShellCommand, Term, TimelineId};
+use bitacora_types::{Index, ShellCommand, Term, TimelineId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
@@ -94,6 +94,15 @@ struct Tenure {
     /// The heads of the folder, without this timeline.
     other_heads: Vec<TimelineId>,
     conflict: Option<String>,
+    /// Those of the state whose entries were last uploaded.
+    saved_removals: Option<RemovalMark>,
+}
+
+/// Changes with each erasure and each change of the tokens.
+type RemovalMark = (Index, u128);
+
+fn removal_mark(view: &StateView) -> RemovalMark {
+    (view.erasures_end(), view.tokens_digest())
 }
 
 impl Tenure {
@@ -111,6 +120,7 @@ impl Tenure {
             is_prune_due: false,
             other_heads: Vec::new(),
             conflict: None,
+            saved_removals: None,
         }
     }
 
@@ -261,11 +271,7 @@ impl Task {
 
     /// Takes a step if one is due, and schedules the next.
     async fn lead(&mut self, tenure: &mut Tenure) {
-        let raft = self.schedule.raft();
-        if self.problems.upload.is_none()
-            && let Some(uploaded) = tenure.progress.uploaded
-            && has_entries_after(raft, uploaded, BACKLOG_BYTES)
-        {
+        if self.problems.upload.is_none() && self.is_upload_urgent(tenure) {
             tenure.upload_now();
         }
         let started = Instant::now();
@@ -287,6 +293,18 @@ impl Task {
                 self.schedule.publish_saved(&tenure.progress);
             }
         }
+    }
+
+    /// Whether the log may soon lack unsaved entries, or a restore would undo a removal.
+    fn is_upload_urgent(&self, tenure: &Tenure) -> bool {
+        let Some(uploaded) = tenure.progress.uploaded else {
+            return false;
+        };
+        let raft = self.schedule.raft();
+        let cleaning = &self.schedule.inner.consensus.log_cleaning;
+        has_entries_after(raft, uploaded, BACKLOG_BYTES)
+            || cleaning.awaited_by_any().min(raft.status().applied) > Some(uploaded)
+            || tenure.saved_removals != Some(raft.with_state(removal_mark))
     }
 
     async fn step(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
@@ -378,6 +396,7 @@ impl Task {
         let end = UploadEnd::new(raft, &copy.view, tenure.timeline).ok_or(StepError::Deposed)?;
         let now_unix_ms = self.schedule.now_unix_ms();
         let basis = Basis::of(&copy.view);
+        let removals = removal_mark(&copy.view);
         let reason =
             tenure
                 .progress
@@ -399,6 +418,7 @@ impl Task {
         self.schedule
             .write(tenure, move |_, writer| writer.append(end))
             .await?;
+        tenure.saved_removals = Some(removals);
         if let Some((reason, copy)) = due {
             let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms)
                 .map_err(|error| Error::io("encode", "a backup", error))?;
@@ -551,6 +571,7 @@ impl Task {
         shared.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
         shared.conflict = tenure.and_then(|tenure| tenure.conflict.clone());
         shared.timeline = tenure.map(|tenure| tenure.timeline);
+        shared.catalog = tenure.and_then(|tenure| tenure.progress.catalog.clone());
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -682,6 +703,9 @@ impl Schedule {
         // Until the lineage is written, no restore can take this timeline.
         if progress.is_announced {
             self.publish_saved(&progress);
+        }
+        if let Some(uploaded) = progress.uploaded {
+            self.inner.consensus.log_cleaning.set_saved(uploaded);
         }
         tenure.progress = progress;
         Ok(result?)

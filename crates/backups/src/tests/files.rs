@@ -6,7 +6,7 @@ use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::identity;
 use bitacora_os::disk::Disk;
 use bitacora_state::{Action, ReadError};
-use bitacora_types::{RestoreRecord, Timeline, TimelineEnd, TimelineOrigin};
+use bitacora_types::{Removals, RestoreRecord, Timeline, TimelineEnd, TimelineOrigin};
 
 use super::*;
 use crate::format::{self, Choice, Closed, LineageNote, Note, SegmentReader, decompress_all};
@@ -41,6 +41,7 @@ fn sample_restore() -> Timeline {
         first: Index::new(100),
         parent: Some(id(1)),
         origin: TimelineOrigin::Restore(RestoreRecord {
+            later: Removals::default(),
             last: Index::new(2),
             unix_ms: unix_ms(100),
             drops_tokens: true,
@@ -304,6 +305,7 @@ fn a_time_between_the_last_record_and_the_restore_has_the_restored_keys() {
             index: Index::new(1000),
         },
         unix_ms(90),
+        &Removals::default(),
     );
     let view = state.view().blocking();
     assert_eq!(view.index_at(unix_ms(60), unix_ms(99)), Ok(Index::new(39)));

@@ -9,6 +9,7 @@ mod heads;
 mod legacy;
 mod memory;
 mod pruning;
+mod removals;
 mod store;
 
 use std::path::Path;

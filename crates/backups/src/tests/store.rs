@@ -64,6 +64,7 @@ impl Store {
             random: self.folder.access.os.random.next_u64(),
         };
         let note = LineageNote {
+            cluster_id: cluster_id().to_string(),
             timelines,
             ..LineageNote::default()
         };

@@ -327,7 +327,7 @@ impl<'a> Pages<'a> {
         if let Some(index) = self.complete_from {
             output::print_stderr(&format!(
                 "the history is complete from index {index}. Before it, at most the last ten \
-                 changes of each existing key are left"
+                 changes of each key are left"
             ));
         }
     }

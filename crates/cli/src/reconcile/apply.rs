@@ -26,6 +26,7 @@ pub(crate) struct Writer<'a> {
     client: &'a Client,
     timeout: Duration,
     is_same_cluster: bool,
+    read_at: u64,
     /// Maps the id of each lease in the export to that of its lease in this cluster.
     leases: BTreeMap<String, String>,
     progress: Progress,
@@ -41,6 +42,7 @@ impl<'a> Writer<'a> {
             client,
             timeout,
             is_same_cluster: plan.is_same_cluster,
+            read_at: plan.read_at,
             leases: BTreeMap::new(),
             progress: Progress::keys("writing", Some(plan.len() as u64)),
             records: Vec::new(),
@@ -72,8 +74,8 @@ impl<'a> Writer<'a> {
                 Ok(true)
             }
             Ok(_) => Err(CliError::Conflict(
-                "another client has changed one of these keys since the diff. Nothing was changed. \
-                 Repeat the command, or leave that key out"
+                "another client has changed or erased one of these keys since the diff. Nothing was \
+                 changed. Repeat the command, or leave that key out"
                     .to_owned(),
             )),
             Err(Error::Refused { problem, .. }) if problem.status == CONTENT_TOO_LARGE =>
@@ -122,7 +124,7 @@ impl<'a> Writer<'a> {
                 // The condition has failed: the key no longer has the version that was compared.
                 (Ok(_), [change]) => {
                     self.summary.conflicts += 1;
-                    self.report(change, "another client has changed it meanwhile");
+                    self.report(change, "another client has changed or erased it meanwhile");
                 }
                 (Err(Error::Refused { problem, .. }), [_])
                     if problem.code == ErrorCode::LeaseNotFound =>
@@ -169,7 +171,10 @@ impl<'a> Writer<'a> {
 
     async fn send(&mut self, changes: &[Change]) -> Result<Receipt, Error> {
         self.renew_or_grant_leases(changes).await?;
-        let conditions: Vec<_> = changes.iter().map(condition).collect();
+        let conditions: Vec<_> = changes
+            .iter()
+            .map(|change| self.condition(change))
+            .collect();
         let operations: Vec<_> = changes
             .iter()
             .map(|change| self.operation(change))
@@ -177,6 +182,15 @@ impl<'a> Writer<'a> {
         self.client
             .txn(&json!({"if": conditions, "then": operations}))
             .await
+    }
+
+    /// The condition that the key is still as it was compared.
+    fn condition(&self, change: &Change) -> Json {
+        json!({
+            "key_base64": change.key_base64,
+            "modify_index": change.modify_index,
+            "read_at": self.read_at,
+        })
     }
 
     fn operation(&self, change: &Change) -> Json {
@@ -250,11 +264,6 @@ impl<'a> Writer<'a> {
             Err(error) => Err(error),
         }
     }
-}
-
-/// The condition that the key still has the version that was compared.
-fn condition(change: &Change) -> Json {
-    json!({"key_base64": change.key_base64, "modify_index": change.modify_index})
 }
 
 /// All changes of a plan, beginning with those that free space.

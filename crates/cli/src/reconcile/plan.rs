@@ -23,7 +23,7 @@ use crate::syntax;
 /// The limit of a transaction's size on a node with the default options.
 const ATOMIC_MAX_BYTES: usize = 3 << 20;
 /// The JSON of a condition and an operation, without keys and values.
-const CHANGE_OVERHEAD_BYTES: usize = 192;
+const CHANGE_OVERHEAD_BYTES: usize = 224;
 /// How many diffs are shown, and likewise how many skipped keys and how many kept keys.
 const SHOWN_MAX: usize = 100;
 
@@ -81,6 +81,8 @@ pub(crate) struct Plan {
     pub(super) growing: Spool<Change>,
     /// Whether the ids of leases in the export mean the same in this cluster.
     pub(super) is_same_cluster: bool,
+    /// No write overtakes a change or an erasure of its key after this entry.
+    pub read_at: u64,
     /// The summary as it would be if all changes were applied.
     pub summary: Summary,
     /// The sum of [`Change::bytes`].
@@ -104,6 +106,7 @@ impl Plan {
             shrinking: Spool::new(),
             growing: Spool::new(),
             is_same_cluster: current.cluster_id() == cluster_id,
+            read_at: current.index(),
             summary: Summary::default(),
             bytes: 0,
         };

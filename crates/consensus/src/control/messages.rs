@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bitacora_api_types::NodeHealth;
+use bitacora_api_types::{ErasureProgress, NodeHealth};
+use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::followers::{DeclaredTokens, DiskSpace, HistoryLimits, LeaderClock};
@@ -147,6 +148,9 @@ pub(crate) struct Poll {
     pub(crate) shared_backup_dir: Option<String>,
     /// The other followers, to which the receiver tests its links.
     pub(crate) peers: Vec<u64>,
+    /// The last entry that the backup folder and the followers no longer need in any log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) released: Option<Index>,
 }
 
 /// The response to [`Poll`].
@@ -165,6 +169,11 @@ pub(crate) struct PollReport {
     /// As in the [`Poll`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shared_backup_dir: Option<String>,
+    /// The last entry that the member waits to remove from its log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) awaited: Option<Index>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) erasure: Option<ErasureProgress>,
     /// The member's wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wall_unix_ms: Option<u64>,

@@ -5,7 +5,6 @@ use std::io;
 use bitacora_state::StateView;
 use bitacora_tables::{Goals, Storage};
 use bitacora_tasks::OnError;
-use bitacora_types::Index;
 
 use super::{DiskSpaceMonitor, POLL_INTERVAL};
 use crate::followers::SpaceLevel;
@@ -28,7 +27,6 @@ impl DiskSpaceMonitor {
     async fn run_maintenance(self) -> io::Result<()> {
         let stop = self.raft.context().tasks.stop_token();
         let mut counted_value_reads = 0;
-        let mut reported_erasures_end = Index::default();
         while !stop.is_requested() {
             let monitor = self.clone();
             let step = self
@@ -38,7 +36,6 @@ impl DiskSpaceMonitor {
                 });
             let has_more = step.await? == Some(true);
             self.update_metrics(&mut counted_value_reads);
-            self.report_erasure(&mut reported_erasures_end);
             if !has_more {
                 stop.sleep(POLL_INTERVAL).await;
             }
@@ -53,9 +50,9 @@ impl DiskSpaceMonitor {
         let space = self.local_space();
 
         // The cache gets the memory that the index leaves, but at least the size of one table.
-        let index_bytes = self
-            .raft
-            .with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
+        let index_bytes = self.raft.with_state(|state: &StateView| {
+            state.estimated_bytes() + state.dedup_bytes() + state.deleted_keys_bytes()
+        });
         let unused_bytes = config.index_and_cache_bytes.saturating_sub(index_bytes);
         storage.set_cache_bytes(unused_bytes.max(config.table_bytes));
 
@@ -77,25 +74,6 @@ impl DiskSpaceMonitor {
             collect_all_below_free_bytes: restricts_writes.then_some(space.enough),
         };
         storage.maintain(&goals, view.as_ref())
-    }
-
-    /// Tells the operator when the files follow the last erasure. `reported_end` is the index after
-    /// the last one that needs no such line.
-    fn report_erasure(&self, reported_end: &mut Index) {
-        let storage = self.raft.storage();
-        let erased_end = self.raft.with_state(|state| {
-            let end = state.erasures_end();
-            (end > *reported_end && storage.is_erased(state)).then_some(end)
-        });
-        let Some(end) = erased_end else {
-            return;
-        };
-        *reported_end = end;
-        tracing::info!(
-            event = "values_erased",
-            index = end.previous().unwrap_or_default().get(),
-            "no table or checkpoint of this node has a value that was erased up to this index"
-        );
     }
 
     /// `counted_value_reads` is the number of reads from tables that the metrics already include.

@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api_types::{CatchUp, CatchUpPhase, HealthProblem, NodeHealth, SnapshotProgress};
+use bitacora_api_types::{
+    CatchUp, CatchUpPhase, ErasureProgress, HealthProblem, NodeHealth, SnapshotProgress,
+};
 use bitacora_os::{LockGuard, lock};
 use bitacora_types::{Index, Position, RaftId, Term};
 use tokio::sync::watch;
@@ -67,6 +69,9 @@ pub(crate) struct PollResult {
     pub(crate) disk: DiskSpace,
     pub(crate) history_limits: Option<HistoryLimits>,
     pub(crate) declared_tokens: Option<Arc<DeclaredTokens>>,
+    /// The last entry that it waits to remove from its log.
+    pub(crate) awaited: Option<Index>,
+    pub(crate) erasure: Option<ErasureProgress>,
     /// See [`ProgressTracker::clock_origin_unix_ms`].
     pub(crate) clock_origin_unix_ms: Option<u64>,
 }
@@ -588,6 +593,21 @@ impl ProgressTracker {
     /// What `node` has last reported to this leader about its credentials file.
     pub(crate) fn declared_tokens(&self, node: RaftId) -> Option<Arc<DeclaredTokens>> {
         self.table().last_poll(node)?.declared_tokens.clone()
+    }
+
+    /// The last entry that any member has reported to wait for.
+    pub(crate) fn awaited_entry(&self) -> Option<Index> {
+        let table = self.table();
+        let polls = table
+            .members
+            .values()
+            .filter_map(|it| it.last_poll.as_ref());
+        polls.filter_map(|poll| poll.awaited).max()
+    }
+
+    /// What `node` has last reported to this leader about its erasures.
+    pub(crate) fn erasure_progress(&self, node: RaftId) -> Option<ErasureProgress> {
+        self.table().last_poll(node)?.erasure.clone()
     }
 
     /// Clears the polled values: only a leader polls.

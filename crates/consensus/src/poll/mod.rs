@@ -14,10 +14,10 @@ mod rounds;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api_types::NodeHealth;
+use bitacora_api_types::{ErasureProgress, NodeHealth};
 use bitacora_os::lock;
 use bitacora_state::command::Cutoffs;
-use bitacora_types::Index;
+use bitacora_types::{Index, RaftId};
 use tokio::sync::{Notify, watch};
 
 use self::clocks::PolledClock;
@@ -25,6 +25,7 @@ use self::links::LinkTests;
 use crate::control::{Poll, PollReport};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::followers::{DeclaredTokens, HistoryLimits};
+use crate::log_cleaning::LogCleaning;
 use crate::raft::Raft;
 use crate::status::Status;
 
@@ -37,6 +38,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Poller {
     raft: Raft,
     disks: DiskSpaceMonitor,
+    log_cleaning: LogCleaning,
     inner: Arc<Inner>,
 }
 
@@ -49,6 +51,7 @@ struct Inner {
     /// What this node reports to its leader.
     history_limits: Mutex<Option<HistoryLimits>>,
     declared_tokens: Mutex<Option<Arc<DeclaredTokens>>>,
+    erasure: Mutex<Option<ErasureProgress>>,
     polled_clock: Mutex<Option<PolledClock>>,
     /// This node's `backup_dir`, if it knows that a majority shares that folder.
     shared_backup_dir: Mutex<Option<String>>,
@@ -57,16 +60,31 @@ struct Inner {
 }
 
 impl Poller {
-    pub(crate) fn new(raft: Raft, disks: DiskSpaceMonitor) -> Self {
+    pub(crate) fn new(raft: Raft, disks: DiskSpaceMonitor, log_cleaning: LogCleaning) -> Self {
         Self {
             raft,
             disks,
+            log_cleaning,
             inner: Arc::default(),
         }
     }
 
     pub(crate) fn set_history_limits(&self, limits: HistoryLimits) {
         *lock(&self.inner.history_limits) = Some(limits);
+    }
+
+    /// Sets how far this node's files follow the erasures.
+    pub fn set_erasure_progress(&self, progress: ErasureProgress) {
+        *lock(&self.inner.erasure) = Some(progress);
+    }
+
+    /// How far the files of a member follow the erasures. Only a leader knows that of the others.
+    pub fn erasure_progress(&self, node: RaftId) -> Option<ErasureProgress> {
+        if node == self.raft.context().me.node {
+            lock(&self.inner.erasure).clone()
+        } else {
+            self.raft.followers().erasure_progress(node)
+        }
     }
 
     /// Sets what this node's credentials file declares.
@@ -120,7 +138,10 @@ impl Poller {
         let records = Cutoffs::of_records(Index::new(poll.records_cutoff));
         let cutoffs = Cutoffs::all(Index::new(poll.cutoff)).max(records);
         self.disks.adopt_cutoffs_if_short(cutoffs);
+        self.log_cleaning.set_released_by_leader(poll.released);
         PollReport {
+            awaited: self.log_cleaning.awaited(),
+            erasure: lock(&self.inner.erasure).clone(),
             disk: self.disks.local_space(),
             health,
             links: self.test_links(&poll.peers),

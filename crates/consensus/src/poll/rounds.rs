@@ -151,6 +151,8 @@ impl Poller {
             health: report.health,
             links: links.map(|(to, is_up)| (RaftId::new(to), is_up)).collect(),
             disk: report.disk,
+            awaited: report.awaited,
+            erasure: report.erasure,
             history_limits: report.history_limits,
             declared_tokens: report.declared_tokens.map(Arc::new),
             // What the member's wall clock showed when this node's monotonic clock was zero.
@@ -176,6 +178,7 @@ impl Poller {
             call: Call::new(&status, me.node, member),
             has_majority: status.is_leader_with_quorum(self.raft.leader_lease()),
             shared_backup_dir: lock(&self.inner.shared_backup_dir).clone(),
+            released: self.log_cleaning.released(),
             peers: peers.map(RaftId::get).collect(),
         }
     }

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, Cutoffs, HistoryLimit, Proposal, Retention, SparedCutoffs,
+    Annotation, Command, Cutoff, Cutoffs, Forget, HistoryLimit, Proposal, Retention, SparedCutoffs,
 };
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
-use bitacora_tables::Storage;
+use bitacora_tables::{SparedStep, Storage};
 use bitacora_tasks::OnError;
-use bitacora_types::{Term, whole_ms};
+use bitacora_types::{Index, Term, whole_ms};
 use tokio::time::timeout;
 
 use self::clock::{Reading, RetentionClock};
@@ -86,6 +86,8 @@ struct Leading {
     term: Term,
     /// The highest cutoffs that may be in the log.
     proposed: Cutoffs,
+    /// The last [`Forget`] that it has proposed is before this index.
+    forget_end: Index,
     /// The limit of the last completed search by age: earlier records had expired.
     expired_unix_ms: u64,
 }
@@ -149,6 +151,7 @@ impl RetentionTask {
             _ => Leading {
                 term: status.term,
                 proposed: Cutoffs::default(),
+                forget_end: Index::default(),
                 expired_unix_ms: 0,
             },
         };
@@ -159,7 +162,13 @@ impl RetentionTask {
             raft.storage().raise_cutoffs(raft.unapplied_cutoffs().await);
         }
         let limits = self.majority_limits(&status, own_limits);
-        let spared = self.spared_cutoffs(limits).await?;
+        let spared = match self.spared_step(limits).await? {
+            SparedStep::Raise(spared) => spared,
+            SparedStep::Forget(forget) => {
+                self.forget(&mut leading, forget).await;
+                SparedCutoffs::default()
+            }
+        };
         self.enforce_limits(&mut leading, limits, spared).await;
         self.leading = Some(leading);
         Ok(())
@@ -236,8 +245,8 @@ impl RetentionTask {
         HistoryLimits::of_majority(&voters, voters.len() / 2 + 1)
     }
 
-    /// The cutoffs that the spared changes need next, to stay within these limits.
-    async fn spared_cutoffs(&self, limits: HistoryLimits) -> io::Result<SparedCutoffs> {
+    /// What the spared changes need next, to stay within these limits.
+    async fn spared_step(&self, limits: HistoryLimits) -> io::Result<SparedStep> {
         let raft = &self.consensus.raft;
         let view = raft.view().without_files();
         let current = view.cutoffs().spared;
@@ -245,10 +254,21 @@ impl RetentionTask {
         let node = raft.clone();
         let should_stop = move || stop.is_requested() || node.divergence().is_suspect();
         let find = move |storage: &Storage| {
-            storage.spared_cutoffs_for_size(limits.max_bytes, &view, should_stop)
+            storage.spared_step_for_size(limits.max_bytes, &view, &should_stop)
         };
         let found = raft.write_storage("retention", find).await?;
-        Ok(found.unwrap_or(current))
+        Ok(found.unwrap_or(SparedStep::Raise(current)))
+    }
+
+    /// Proposes it, unless the last one may still wait in the log.
+    async fn forget(&self, leading: &mut Leading, forget: Forget) {
+        let raft = &self.consensus.raft;
+        if raft.with_state(StateView::next_index) < leading.forget_end {
+            return;
+        }
+        if self.propose(Command::Forget(forget)).await {
+            leading.forget_end = raft.wal().bounds().last.unwrap_or_default().next();
+        }
     }
 
     /// Proposes retentions if the history is beyond these limits, or `spared` has risen.
@@ -273,7 +293,7 @@ impl RetentionTask {
             if raised == leading.proposed {
                 continue;
             }
-            let may_be_in_log = self.propose(retention).await;
+            let may_be_in_log = self.propose(Command::Retention(retention)).await;
             if !may_be_in_log {
                 return;
             }
@@ -304,7 +324,7 @@ impl RetentionTask {
 
     /// Proposes a retention, and returns whether it may be in the log. If so, it must not be
     /// proposed again: a full disk does not refuse a retention, so repetitions would fill the log.
-    async fn propose(&self, retention: Retention) -> bool {
+    async fn propose(&self, command: Command) -> bool {
         let context = self.consensus.raft.context();
         let was_full = self.consensus.raft.with_state(StateView::is_history_full);
         let proposal = Proposal {
@@ -312,10 +332,14 @@ impl RetentionTask {
             origin: context.name.clone(),
             principal: None,
             annotation: Annotation::default(),
-            command: Command::Retention(retention),
+            command,
         };
         let proposed = timeout(PROPOSE_TIMEOUT, self.consensus.propose(&proposal, None)).await;
-        if matches!(proposed, Ok(Ok(_))) && !was_full && retention.limit == HistoryLimit::Size {
+        if let Command::Retention(retention) = proposal.command
+            && matches!(proposed, Ok(Ok(_)))
+            && !was_full
+            && retention.limit == HistoryLimit::Size
+        {
             tracing::info!(
                 event = "history_full",
                 first_index = retention.cutoff.index.get(),
@@ -343,12 +367,8 @@ fn load_clock(disk: &dyn Disk, data_dir: &Path) -> Option<u64> {
 
 /// Durably writes [`CLOCK_FILE`]. Blocks.
 fn store_clock(disk: &dyn Disk, data_dir: &Path, unix_ms: u64) -> io::Result<()> {
-    match save_checksummed_line(disk, data_dir, CLOCK_FILE, &unix_ms.to_string()) {
-        Ok(()) => Ok(()),
-        // Not wrapped, so that the caller can recognize a full disk.
-        Err(IdentityError::Io(error)) => Err(error),
-        Err(error) => Err(io::Error::other(error)),
-    }
+    save_checksummed_line(disk, data_dir, CLOCK_FILE, &unix_ms.to_string())
+        .map_err(IdentityError::into_io)
 }
 
 fn read_clocks(consensus: &Consensus) -> Reading {

@@ -25,7 +25,9 @@ pub use self::token::{
 };
 pub use self::typing::{PutValue, Typing};
 pub use crate::format::{Format, UnsupportedFormat};
-pub use crate::retention::{Cutoff, Cutoffs, HistoryLimit, Retention, SparedCutoffs};
+pub use crate::retention::{
+    Cutoff, Cutoffs, Forget, HistoryLimit, KeyGroup, Retention, SparedCutoffs,
+};
 
 use std::collections::BTreeSet;
 
@@ -137,6 +139,8 @@ pub enum Command {
     Discard(Cutoff),
     /// Like `Discard`, but from the leader, because the history has reached a limit.
     Retention(Retention),
+    /// A retention for single keys.
+    Forget(Forget),
     /// Makes the former values of a key unreadable, so that nodes remove them. It changes no key.
     Erase(Key),
 }
@@ -167,6 +171,8 @@ impl Command {
         match self {
             _ if self.timing().is_some() => Format::WRITE_TIMINGS,
             Self::Idempotent { command, .. } => command.format(),
+            Self::Forget(_) => Format::PASTS,
+            Self::Txn(txn) if txn.has_reads_to_renew() => Format::PASTS,
             Self::Put { typing, .. } if *typing != Typing::Exact => Format::JSON_KEYS,
             Self::Txn(txn) if txn.has_op(reads_type) => Format::JSON_KEYS,
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
@@ -200,7 +206,8 @@ impl Command {
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
             | Self::Token(_)
-            | Self::Retention(_) => self,
+            | Self::Retention(_)
+            | Self::Forget(_) => self,
         }
     }
 
@@ -259,7 +266,8 @@ impl Command {
             | Self::Token(_)
             | Self::Discard(_)
             | Self::Erase(_)
-            | Self::Retention(_) => StateGrowth::None,
+            | Self::Retention(_)
+            | Self::Forget(_) => StateGrowth::None,
             Self::Txn(txn) => txn.growth(),
         }
     }
@@ -283,7 +291,7 @@ impl Command {
     pub fn raises_cutoff(&self) -> bool {
         matches!(
             self.without_write_id(),
-            Self::Discard(_) | Self::Retention(_)
+            Self::Discard(_) | Self::Retention(_) | Self::Forget(_)
         )
     }
 

@@ -67,6 +67,32 @@ impl Txn {
         })
     }
 
+    /// Whether it has an [`Operand::Unchanged`], also in a nested transaction.
+    pub fn has_reads_to_renew(&self) -> bool {
+        let is_read =
+            |condition: &Condition| matches!(condition.operand, Operand::Unchanged { .. });
+        let nests_read = |op: &TxnOp| match op {
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.has_reads_to_renew(),
+            _ => false,
+        };
+        self.conditions.iter().any(is_read)
+            || self.then.iter().chain(&self.otherwise).any(nests_read)
+    }
+
+    /// Sets each `read_at` to 0, also in nested transactions.
+    pub(super) fn clear_reads(&mut self) {
+        for condition in &mut self.conditions {
+            if let Operand::Unchanged { read_at, .. } = &mut condition.operand {
+                *read_at = Index::default();
+            }
+        }
+        for op in self.then.iter_mut().chain(&mut self.otherwise) {
+            if let TxnOp::Txn(txn) | TxnOp::Branch(txn) = op {
+                txn.clear_reads();
+            }
+        }
+    }
+
     /// Whether it changes nothing, whichever conditions hold.
     pub fn is_read_only(&self) -> bool {
         !self.has_op(|op| {
@@ -152,6 +178,13 @@ pub struct Condition {
     pub operand: Operand,
 }
 
+impl Condition {
+    /// Its key, if it has exactly one.
+    pub fn key(&self) -> Option<Key> {
+        Key::new(self.keys.single_key()?).ok()
+    }
+}
+
 names! {
     /// How a field of a key is compared with an operand.
     Relation {
@@ -176,6 +209,9 @@ pub enum Operand {
     /// The value as an integer, as [`TxnOp::Add`] reads it: 0 for a missing key. For any other
     /// value, no relation holds.
     Integer(i64),
+    /// The key has this modify index, or 0 if it is missing. After the entry `read_at`, it was not
+    /// erased, and not created and deleted again. It holds only for one key and [`Relation::Equal`].
+    Unchanged { modify_index: u64, read_at: Index },
 }
 
 names! {

@@ -14,11 +14,14 @@ use crate::changes::ChangeHistory;
 use crate::command::{Cutoffs, Format, Retention, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
 use crate::entry_codec::EntryHeader;
+use crate::entry_times::{EntryTimes, SAMPLES_MAX, Sample};
 use crate::erasures::Erasure;
 use crate::kv::{StateHash, StateView, entry_digest, insert_ascending};
 use crate::leases::{Lease, lease_digest};
 use crate::machine::State;
 use crate::owner::Owner;
+use crate::pasts::{Life, Past, Pasts};
+use crate::recent_lives::RecentLives;
 use crate::tables::Frontier;
 use crate::tokens::Tokens;
 use crate::values::{DiscardValues, ValueSink};
@@ -224,7 +227,76 @@ impl<'a, R: Read> Decoder<'a, R> {
         if view.format() >= Format::WRITE_TIMINGS {
             view.write_clock = self.write_clock()?;
         }
+        if view.format() >= Format::PASTS {
+            view.entry_times = self.entry_times()?;
+            view.pasts = self.pasts(view.next_index())?;
+            view.recent_lives = self.recent_lives()?;
+        }
         self.counters(view)
+    }
+
+    fn entry_times(&mut self) -> Result<EntryTimes, SnapshotError> {
+        let last_unix_ms = self.u64("times")?;
+        let mut samples = Vec::<Sample>::new();
+        for _ in 0..self.u64("times")? {
+            let index = Index::new(self.u64("time")?);
+            let seconds = self.u64("time")?;
+            let is_later = |last: &Sample| last.index < index && last.seconds <= seconds;
+            if samples.len() == SAMPLES_MAX || !samples.last().is_none_or(is_later) {
+                return Err(SnapshotError::Corrupt("the time of an entry is not valid"));
+            }
+            samples.push(Sample { index, seconds });
+        }
+        Ok(EntryTimes::new(samples, last_unix_ms))
+    }
+
+    /// Reads the pasts of keys. All their lives must end before the entry `next`.
+    fn pasts(&mut self, next: Index) -> Result<Pasts, SnapshotError> {
+        let mut pasts = Pasts::default();
+        let mut last = None;
+        for _ in 0..self.u64("pasts")? {
+            let key_len = u16::from_le_bytes(self.array("past")?);
+            let key = Key::new(self.bytes(key_len.into(), "past")?).map_err(invalid("key"))?;
+            let start = Index::new(self.u64("past")?);
+            let longest_seconds = self.u64("past")?;
+            let [flag, count] = self.array("past")?;
+            let mut lives = Vec::new();
+            for _ in 0..count {
+                lives.push(Life {
+                    created: Index::new(self.u64("past")?),
+                    versions: self.u64("past")?,
+                    ended: Index::new(self.u64("past")?),
+                });
+            }
+            let is_valid = |life: &Life| life.created < life.ended && life.ended < next;
+            if last.as_ref() >= Some(&key) || flag > 1 || !lives.iter().all(is_valid) {
+                return Err(SnapshotError::Corrupt("the past of a key is not valid"));
+            }
+            last = Some(key.clone());
+            let past = Past {
+                lives: lives.into(),
+                start,
+                longest_seconds,
+                is_deleted: flag == 1,
+            };
+            pasts.insert(key, past);
+        }
+        Ok(pasts)
+    }
+
+    fn recent_lives(&mut self) -> Result<RecentLives, SnapshotError> {
+        let mut lives = RecentLives::after(Index::new(self.u64("recent lives")?));
+        let mut last = None;
+        for _ in 0..self.u64("recent lives")? {
+            let hash = self.u64("recent life")?;
+            let created = Index::new(self.u64("recent life")?);
+            if Some(hash) <= last || created <= lives.horizon() {
+                return Err(SnapshotError::Corrupt("a recent life is not valid"));
+            }
+            lives.insert(hash, created);
+            last = Some(hash);
+        }
+        Ok(lives)
     }
 
     fn write_clock(&mut self) -> Result<WriteClock, SnapshotError> {

@@ -31,6 +31,7 @@ use crate::erasures::Erasure;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView};
 use crate::leases::Lease;
 use crate::owner::Owner;
+use crate::pasts::Past;
 use crate::tables::ReadError;
 use crate::tokens::Token;
 use crate::values::Values;
@@ -168,6 +169,9 @@ fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
                 .map(|(key, erasure)| Section::Erasure(key, *erasure)),
         )
         .chain(write_clock_list(view).map(Section::Number))
+        .chain(entry_time_list(view).map(Section::Number))
+        .chain(past_list(view))
+        .chain(recent_life_list(view).map(Section::Number))
         .chain(counters.map(Section::Number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum))
@@ -225,6 +229,33 @@ fn write_clock_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     })
 }
 
+/// The samples of the times of entries, if the format has them.
+fn entry_time_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let numbers = (view.format() >= Format::PASTS).then(|| view.entry_times.numbers());
+    numbers.into_iter().flatten()
+}
+
+/// The pasts of keys, if the format has them.
+fn past_list(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
+    let pasts = (view.format() >= Format::PASTS).then(|| view.pasts.iter());
+    pasts.into_iter().flat_map(|pasts| {
+        let count = pasts.len();
+        counted(count, pasts.map(|(key, past)| Section::Past(key, past)))
+    })
+}
+
+/// The horizon of the recent lives, their number, and each of them, if the format has them.
+fn recent_life_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let lives = (view.format() >= Format::PASTS).then_some(&view.recent_lives);
+    lives.into_iter().flat_map(|lives| {
+        let head = [lives.horizon().get(), lives.iter().len() as u64];
+        let pairs = lives
+            .iter()
+            .flat_map(|(hash, created)| [hash, created.get()]);
+        head.into_iter().chain(pairs)
+    })
+}
+
 /// The length of the ancestry and its bytes, if the format has them.
 fn ancestry_field(view: &StateView) -> Option<Vec<u8>> {
     (view.format() >= Format::TIMELINES).then(|| {
@@ -249,6 +280,12 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
     } else {
         0
     };
+    // With the two lengths and the horizon.
+    let past_bytes = if view.format() >= Format::PASTS {
+        3 * 8 + view.pasts.encoded_bytes() + 16 * view.recent_lives.iter().len() as u64
+    } else {
+        0
+    };
     let fixed = [
         (view.len() as u64, ENTRY_FIXED_BYTES),
         (
@@ -261,6 +298,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         (lost_list(view).count() as u64, 8),
         (key_history_list(view).count() as u64, 8),
         (write_clock_list(view).count() as u64, 8),
+        (entry_time_list(view).count() as u64, 8),
         (view.values.erasures.len() as u64, ERASURE_FIXED_BYTES),
     ];
     let content = [
@@ -274,6 +312,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
         view.values.erasures.key_bytes(),
+        past_bytes,
         ancestry_field(view).map_or(0, |bytes| bytes.len() as u64),
         retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
@@ -293,6 +332,7 @@ enum Section<'a> {
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
     Erasure(&'a Key, Erasure),
+    Past(&'a Key, &'a Past),
     Number(u64),
     Bytes(Vec<u8>),
     /// The CRC of all bytes before it.
@@ -334,6 +374,11 @@ impl<I> ChunkEncoder<'_, I> {
                 self.put(key.as_bytes());
                 self.pending.put_u64_le(erasure.index.get());
                 self.pending.put_u64_le(erasure.values_end.get());
+            }
+            Section::Past(key, past) => {
+                entry_codec::put_key_len(&mut self.pending, key);
+                self.put(key.as_bytes());
+                self.put(&past.to_bytes());
             }
             Section::Checksum => {
                 let crc = crc32c::crc32c_append(self.crc, &self.pending);

@@ -1,10 +1,13 @@
 //! Spared changes and erasures, while the files follow them.
 
-use bitacora_state::command::{Cutoff, HistoryLimit, Retention, SparedCutoffs};
+use bitacora_state::command::{
+    Cutoff, Forget, Format, HistoryLimit, KeyGroup, Retention, SparedCutoffs,
+};
 use bitacora_state::snapshot::{self, Form, History, HistoryDecoder};
 use bitacora_state::{HistoryItem, RecordExtras, Salvage, Salvaged};
 
 use super::*;
+use crate::SparedStep;
 
 fn index(number: usize) -> Index {
     at(number).index
@@ -25,6 +28,12 @@ fn retention(records: usize, earlier_changes: usize, last_changes: usize) -> Com
     })
 }
 
+const fn upgrade() -> Command {
+    Command::Upgrade {
+        format: Format::PASTS,
+    }
+}
+
 fn put_text(name: &str, text: &str) -> Command {
     Command::put_all(vec![(
         Key::new(name).unwrap(),
@@ -32,7 +41,8 @@ fn put_text(name: &str, text: &str) -> Command {
     )])
 }
 
-/// Keys that are never deleted, alone or beside a busy one, among other writes, cuts and erasures.
+/// Quiet keys, alone or beside a busy one, among other writes, cuts and erasures. The format is
+/// raised on the way.
 fn random_model(seed: u64, entries: usize) -> Model {
     let mut random = StdRng::seed_from_u64(seed);
     let command = |position: usize| {
@@ -40,7 +50,22 @@ fn random_model(seed: u64, entries: usize) -> Model {
         let length = *[9, 600].choose(&mut random).unwrap();
         let mut back = |max| position.saturating_sub(random.random_range(max / 2..max));
         let cut = retention(back(80), back(600), back(1200));
+        let groups = [
+            KeyGroup::Deleted,
+            KeyGroup::LargeEarlier,
+            KeyGroup::LargeLast,
+        ];
+        let forget = Forget {
+            group: *groups.choose(&mut random).unwrap(),
+            keys: vec![quiet.clone()],
+        };
         match random.random_range(0..40) {
+            _ if position == 50 => upgrade(),
+            12 => Command::Delete {
+                key: quiet,
+                precondition: Precondition::None,
+            },
+            13 if position > 50 => Command::Forget(forget),
             0 | 1 => cut,
             2 => Command::Erase(quiet),
             3 => Command::Erase(key(random.random_range(0..6))),
@@ -377,6 +402,8 @@ fn a_repair_from_a_node_that_is_behind_brings_no_erased_value_back() {
 enum Write {
     /// Of 1,000 bytes that cannot be compressed.
     Put(u64),
+    /// Of 8,000 such bytes.
+    PutLarge(u64),
     Delete(u64),
 }
 
@@ -386,6 +413,7 @@ fn run_leader(max_bytes: u64, writes: impl Iterator<Item = Write>) -> (Node, u64
     let mut random = StdRng::seed_from_u64(0);
     let commands = writes.map(|write| match write {
         Write::Put(number) => Command::put_all(vec![(key(number), value(&mut random, 1000))]),
+        Write::PutLarge(number) => Command::put_all(vec![(key(number), value(&mut random, 8000))]),
         Write::Delete(number) => Command::Delete {
             key: key(number),
             precondition: Precondition::None,
@@ -393,7 +421,7 @@ fn run_leader(max_bytes: u64, writes: impl Iterator<Item = Write>) -> (Node, u64
     });
     let mut node = Node::open(&MemDisk::new()).unwrap();
     let mut peak_bytes = 0;
-    for command in commands {
+    for command in [upgrade()].into_iter().chain(commands) {
         apply_command(&mut node, command);
         if !node.storage.is_flush_due(node.state.current()) {
             continue;
@@ -418,14 +446,18 @@ fn enforce_limit(node: &mut Node, max_bytes: u64) {
     let cutoff = node
         .storage
         .cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX));
-    let spared = node
+    let step = node
         .storage
-        .spared_cutoffs_for_size(max_bytes, &view, || false);
-    let retention = view.retention(
-        cutoff.unwrap_or(view.cutoff()),
-        HistoryLimit::Size,
-        Some(spared.unwrap()),
-    );
+        .spared_step_for_size(max_bytes, &view, &|| false);
+    let spared = match step.unwrap() {
+        SparedStep::Raise(spared) => spared,
+        SparedStep::Forget(forget) => {
+            apply_command(node, Command::Forget(forget));
+            view.cutoffs().spared
+        }
+    };
+    let cutoff = cutoff.unwrap_or(view.cutoff());
+    let retention = view.retention(cutoff, HistoryLimit::Size, Some(spared));
     drop(view);
     apply_command(node, Command::Retention(retention));
     node.follow().unwrap();
@@ -465,6 +497,29 @@ fn beyond_half_of_the_limit_the_earlier_changes_go_before_the_last_ones() {
         [0, 1, 5]
     );
     assert!(peak_bytes < MAX_BYTES + 4 * TABLE_BYTES, "{peak_bytes}");
+}
+
+#[test]
+fn a_queue_pushes_out_neither_a_live_key_nor_a_deleted_one_that_has_lived_longer() {
+    const MAX_BYTES: u64 = 200_000;
+    let queue = (1000..2500).flat_map(|number| [Write::Put(number), Write::Delete(number)]);
+    let writes = [Write::Put(0), Write::Put(1)].repeat(4).into_iter();
+    let (node, peak_bytes) = run_leader(MAX_BYTES, writes.chain([Write::Delete(1)]).chain(queue));
+    assert!(node.records_start() > 2500);
+    assert_eq!([0, 1].map(|number| versions(&node, number)), [4, 5]);
+    let forgotten = (1000..2000).filter(|number| versions(&node, *number) == 0);
+    assert!(forgotten.count() > 900);
+    let bound = MAX_BYTES + MAX_BYTES / 4 + 4 * TABLE_BYTES;
+    assert!(peak_bytes < bound, "{peak_bytes}");
+}
+
+#[test]
+fn large_values_do_not_push_out_the_small_changes_of_other_keys() {
+    let large = (1000..1060).flat_map(|number| [Write::PutLarge(number); 5]);
+    let (node, _) = run_leader(400_000, [Write::Put(0); 10].into_iter().chain(large));
+    assert!(node.records_start() > 200);
+    assert_eq!(versions(&node, 0), 10);
+    assert!(versions(&node, 1000) <= 1);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_types::Index;
 use bitacora_wal::thread::{Limits, spawn};
 use bitacora_wal::{
-    Driver as _, NoopObserver, Queue, Request, Slot, SpareLimit, SubmitError, WalError,
+    Driver as _, NoopObserver, OldFiles, Queue, Request, Slot, SpareLimit, SubmitError, WalError,
 };
 use bytes::Bytes;
 
@@ -167,6 +167,33 @@ fn spares(disk: &MemDisk) -> usize {
         .keys()
         .filter(|path| path.to_string_lossy().contains("spare"))
         .count()
+}
+
+#[test]
+fn after_a_rotation_and_a_purge_no_file_has_an_earlier_entry() {
+    let (disk, mut rig, kept) = spares_after_a_purge(SpareLimit::Many);
+    assert!(kept > 0);
+    let has_old_bytes = || {
+        let mut files = disk.all_file_contents().into_values();
+        files.any(|bytes| bytes.windows(100).any(|window| window == [3; 100]))
+    };
+    let old = vec![Bytes::from(vec![3; 500])];
+    rig.handle.append(Index::new(100), old, ignore()).unwrap();
+    let rotation = rig.handle.rotate(ignore()).unwrap();
+    let new = entry("new");
+    rig.handle.append(Index::new(101), new, ignore()).unwrap();
+    rig.process();
+    let last = Some(Index::new(100));
+    assert_eq!(rig.handle.old_files(rotation), OldFiles::Remain { last });
+    assert!(has_old_bytes());
+
+    rig.handle
+        .purge(Index::new(100), Bytes::new(), ignore())
+        .unwrap();
+    rig.process();
+    assert_eq!(rig.handle.old_files(rotation), OldFiles::Removed);
+    assert!(!has_old_bytes());
+    assert_eq!(rig.state().unwrap().entries, entry("new"));
 }
 
 #[test]

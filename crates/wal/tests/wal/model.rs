@@ -33,6 +33,7 @@ fn submit(rig: &TestLog, op: &Op) {
                 .purge(Index::new(*upto), note.clone(), ignore())
                 .unwrap();
         }
+        Op::Rotate => _ = handle.rotate(ignore()).unwrap(),
         Op::Process | Op::Idle | Op::Reopen => {}
     }
 }

@@ -117,6 +117,7 @@ pub enum Op {
     Vote(Bytes),
     Committed(Bytes),
     Purge(u64, Bytes),
+    Rotate,
     Process,
     Idle,
     Reopen,
@@ -160,7 +161,7 @@ impl Model {
                     self.entries.retain(|index, _| index > upto);
                 }
             }
-            Op::Process | Op::Idle | Op::Reopen => return states,
+            Op::Rotate | Op::Process | Op::Idle | Op::Reopen => return states,
         }
         states.push(self.state());
         states
@@ -258,7 +259,8 @@ fn next_op(random: &mut StdRng, model: &Model, start: u64, step: usize) -> Op {
             last.unwrap_or(start) + random.random_range(0..4),
             text("far purge"),
         ),
-        64..=93 => Op::Process,
+        64..=65 => Op::Rotate,
+        66..=93 => Op::Process,
         94..=97 => Op::Idle,
         _ => Op::Reopen,
     }
@@ -295,7 +297,7 @@ pub fn run(disk: &MemDisk, workload: &Workload) -> RunResult {
         })
     });
     let responses = responses.lock().unwrap();
-    let durable = |op: &usize| !matches!(workload.ops[*op], Op::Committed(_));
+    let durable = |op: &usize| !matches!(workload.ops[*op], Op::Committed(_) | Op::Rotate);
     let good = responses
         .iter()
         .filter(|(op, results)| durable(op) && **results == [true]);
@@ -326,6 +328,7 @@ fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Cal
             Op::Vote(bytes) => handle.save_slot(Slot::Vote, bytes.clone(), done(number)),
             Op::Committed(bytes) => handle.save_slot(Slot::Committed, bytes.clone(), done(number)),
             Op::Purge(upto, note) => handle.purge(Index::new(*upto), note.clone(), done(number)),
+            Op::Rotate => handle.rotate(done(number)).map(drop),
             Op::Process => {
                 rig.process();
                 Ok(())

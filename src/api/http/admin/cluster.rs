@@ -229,6 +229,7 @@ pub(super) fn local_view(app: &App) -> Cluster {
         writable,
         fault_tolerance: health.map(|health| health.failure_tolerance()),
         members,
+        generations_before_erasure: app.store.generations_before_erasure(),
     }
 }
 
@@ -256,6 +257,7 @@ fn cluster_member(app: &App, member: &Member, status: Option<&MemberStatus>) -> 
             .and_then(|status| status.since_last_contact)
             .map(whole_ms),
         snapshot: app.store.snapshot_progress(member),
+        erasure: app.store.erasure_progress(member.node),
         faults: injector.map(FaultInjector::active_faults),
     }
 }

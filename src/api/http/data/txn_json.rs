@@ -70,6 +70,8 @@ struct ConditionJson<'a> {
     create_index: Option<u64>,
     #[serde(default, deserialize_with = "not_null")]
     modify_index: Option<u64>,
+    #[serde(default, deserialize_with = "not_null")]
+    read_at: Option<u64>,
     lease: Option<String>,
 }
 
@@ -300,11 +302,31 @@ fn parse_condition(mut document: ConditionJson<'_>) -> Result<Condition, ApiErro
             ));
         }
     };
-    Ok(Condition {
+    let mut condition = Condition {
         keys,
         relation,
         operand,
-    })
+    };
+    if let Some(read_at) = document.read_at {
+        condition.operand = unchanged_since(&condition, Index::new(read_at))?;
+    }
+    Ok(condition)
+}
+
+/// The operand of a condition that has `read_at`.
+fn unchanged_since(condition: &Condition, read_at: Index) -> Result<Operand, ApiError> {
+    let is_one_key = condition.keys.single_key().is_some();
+    match (&condition.operand, condition.relation) {
+        (&Operand::Number(Field::ModifyIndex, modify_index), Relation::Equal) if is_one_key => {
+            Ok(Operand::Unchanged {
+                modify_index,
+                read_at,
+            })
+        }
+        _ => Err(bad_json(
+            "read_at needs a key and its modify_index, and no op other than =",
+        )),
+    }
 }
 
 impl OpJson<'_> {

@@ -23,11 +23,11 @@ use bitacora_types::{Index, Key, Message, PrincipalName, Term, TokenId, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::fields::{Decoder, put_key, put_lease, put_text, put_value_and_typing};
+use self::fields::{Decoder, put_count, put_key, put_lease, put_text, put_value_and_typing};
 use super::txn::{Txn, TxnKind};
 use super::{
-    Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention,
-    SparedCutoffs, Timing, TokenChange,
+    Annotation, Command, Cutoff, Expiry, Forget, KeyGroup, Precondition, Principal, Proposal,
+    Retention, SparedCutoffs, Timing, TokenChange,
 };
 
 const KIND_WRITE: u8 = 1;
@@ -58,6 +58,9 @@ const KIND_SUSPEND_TOKEN: u8 = 25;
 const KIND_RESUME_TOKEN: u8 = 26;
 const KIND_TIMED_IDEMPOTENT: u8 = 27;
 const KIND_TIMED_CANCEL: u8 = 28;
+const KIND_FORGET_DELETED: u8 = 29;
+const KIND_FORGET_LARGE_EARLIER: u8 = 30;
+const KIND_FORGET_LARGE_LAST: u8 = 31;
 
 const PRECONDITION_NONE: u8 = 0;
 const PRECONDITION_ABSENT: u8 = 1;
@@ -68,6 +71,8 @@ const PRECONDITION_MODIFIED_AT: u8 = 3;
 const HEAD_FIXED_BYTES: usize = 19;
 /// The bytes that a principal adds besides its name: an id, a length and a kind.
 const PRINCIPAL_FIXED_BYTES: usize = 8 + 1 + 1;
+/// The shortest key, with its length.
+const KEY_MIN_BYTES: usize = 2 + 1;
 /// The bytes of a timing that has an age.
 const TIMING_MAX_BYTES: usize = 8 + 8 + 1 + 8;
 
@@ -128,6 +133,12 @@ pub fn command_hash(command: &Command) -> u128 {
             ..
         })
         | Command::Discard(Cutoff { index, .. }) => out.put_u64_le(index.get()),
+        // The leader renews the reads.
+        Command::Txn(txn) if txn.has_reads_to_renew() => {
+            let mut txn = txn.clone();
+            txn.clear_reads();
+            put_body(&mut out, &Command::Txn(txn));
+        }
         _ => put_body(&mut out, command),
     }
     xxh3_128(&out)
@@ -165,6 +176,11 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Discard(_) => KIND_DISCARD,
         Command::Retention(Retention { spared: None, .. }) => KIND_RETENTION,
         Command::Retention(_) => KIND_SPARING_RETENTION,
+        Command::Forget(forget) => match forget.group {
+            KeyGroup::Deleted => KIND_FORGET_DELETED,
+            KeyGroup::LargeEarlier => KIND_FORGET_LARGE_EARLIER,
+            KeyGroup::LargeLast => KIND_FORGET_LARGE_LAST,
+        },
         Command::Erase(_) => KIND_ERASE,
     }
 }
@@ -233,6 +249,12 @@ fn put_body(out: &mut BytesMut, command: &Command) {
                     .unwrap_or_default(),
             );
         }
+        Command::Forget(forget) => {
+            put_count(out, forget.keys.len());
+            for key in &forget.keys {
+                put_key(out, key);
+            }
+        }
         Command::Erase(key) => put_key(out, key),
     }
 }
@@ -299,7 +321,11 @@ fn encoded_size_hint(command: &Command) -> usize {
         Command::Discard(_) => 16,
         Command::Retention(_) => Retention::BYTES + 16,
         // The buffer grows while they are encoded.
-        Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
+        Command::Txn(_)
+        | Command::Upgrade { .. }
+        | Command::Cancel { .. }
+        | Command::Token(_)
+        | Command::Forget(_) => 0,
     }
 }
 
@@ -374,6 +400,9 @@ impl Decoder<'_> {
                 });
                 Command::Retention(retention)
             }
+            KIND_FORGET_DELETED => self.forget(KeyGroup::Deleted)?,
+            KIND_FORGET_LARGE_EARLIER => self.forget(KeyGroup::LargeEarlier)?,
+            KIND_FORGET_LARGE_LAST => self.forget(KeyGroup::LargeLast)?,
             kind => self.body(kind)?,
         })
     }
@@ -388,6 +417,15 @@ impl Decoder<'_> {
             term_ms: self.u64("time in the term")?,
             age_ms: self.optional("age", |input| input.u64("age"))?,
         }))
+    }
+
+    fn forget(&mut self, group: KeyGroup) -> Result<Command, DecodeError> {
+        let count = self.count("number of keys", KEY_MIN_BYTES)?;
+        if count > Forget::KEYS_MAX {
+            return Err(DecodeError::TooLarge);
+        }
+        let keys = (0..count).map(|_| self.key()).collect::<Result<_, _>>()?;
+        Ok(Command::Forget(Forget { group, keys }))
     }
 
     fn retention(&mut self) -> Result<Retention, DecodeError> {

@@ -3,7 +3,8 @@
 //! ```text
 //! txn:       u32 conditions, each as below | two lists of operations: u32 count, each as below
 //! condition: range | u8 relation = 1 equal, 2 not equal, 3 less, 4 greater | u8 field = 1 value:
-//!            value; 2 version, 3 create index, 4 modify index, 5 lease: u64; 6 integer: i64
+//!            value; 2 version, 3 create index, 4 modify index, 5 lease: u64; 6 integer: i64;
+//!            7 unchanged: u64 modify index, u64 index of the read
 //! operation: u8 kind = 1 put: key, value; 2 add: key, i64; 3 delete: range; 4 get: key;
 //!            5 list: range, u32 limit; 6 txn; 7 put with a lease: u64 lease, key, value;
 //!            8 grant: u64 lease, or 0, u64 ttl_ms; 9 revoke: u64 lease, u8 known, u64 index;
@@ -43,6 +44,7 @@ const FIELD_CREATE_INDEX: u8 = 3;
 const FIELD_MODIFY_INDEX: u8 = 4;
 const FIELD_LEASE: u8 = 5;
 const FIELD_INTEGER: u8 = 6;
+const FIELD_UNCHANGED: u8 = 7;
 
 // What follows the start of a range.
 const RANGE_UNBOUNDED: u8 = 0;
@@ -103,6 +105,14 @@ fn put_condition(out: &mut BytesMut, condition: &Condition) {
         Operand::Integer(number) => {
             out.put_u8(FIELD_INTEGER);
             out.put_i64_le(*number);
+        }
+        Operand::Unchanged {
+            modify_index,
+            read_at,
+        } => {
+            out.put_u8(FIELD_UNCHANGED);
+            out.put_u64_le(*modify_index);
+            out.put_u64_le(read_at.get());
         }
     }
 }
@@ -275,6 +285,12 @@ impl Decoder<'_> {
             FIELD_VALUE => return Ok(Operand::Value(self.value()?)),
             FIELD_INTEGER => {
                 return Ok(Operand::Integer(i64::from_le_bytes(self.array("integer")?)));
+            }
+            FIELD_UNCHANGED => {
+                return Ok(Operand::Unchanged {
+                    modify_index: self.u64("modify index")?,
+                    read_at: Index::new(self.u64("index of the read")?),
+                });
             }
             FIELD_VERSION => Field::Version,
             FIELD_CREATE_INDEX => Field::CreateIndex,
