@@ -105,7 +105,12 @@ impl SelectionArgs {
         };
         let source = Source::open(location, &selection, access, &output::print_stderr);
         let mut source = source.map_err(|error| cli_error_for(error, target))?;
-        source.repeats_removals = !self.ignore_later_removals;
+        if self.ignore_later_removals {
+            source.repeats_removals = false;
+            output::print_stderr(
+                "values that were erased and tokens that were revoked later return",
+            );
+        }
         let bar = progress::Progress::bytes("verifying", source.length);
         source.reader = Box::new(bar.wrap_read(source.reader));
         Ok(source)
@@ -287,7 +292,7 @@ pub(super) fn describe_removals(loaded: &Loaded) -> Description {
         (
             "erased    ",
             &erased,
-            "their former values were erased later",
+            "their former values were erased later, and leave the files when the node starts",
         ),
         (
             "left out  ",

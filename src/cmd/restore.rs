@@ -256,14 +256,14 @@ fn describe_tokens(loaded: &Loaded) -> String {
         .collect();
     format!(
         "\nThese tokens are restored:\n{}\n\
-         Warning: if one of them was revoked or rotated later, it is valid again. Revoke it \
-         again, or restore with --drop-tokens.\n",
+         Warning: if one of them was revoked or rotated, and this restore has not repeated that, it \
+         is valid again. Revoke it again, or restore with --drop-tokens.\n",
         output::format_table(&["NAME", "EXPIRES"], &rows)
     )
 }
 
-/// How to start the new cluster, with commands that work as they are printed. A cluster that had
-/// tokens must not start without a secret.
+/// How to start the new cluster, with commands that work as they are printed. A cluster that
+/// required tokens must not start without a secret.
 fn next_steps(args: &RestoreArgs, view: &StateView) -> String {
     let RestoreArgs {
         data_dir,
@@ -284,8 +284,8 @@ fn next_steps(args: &RestoreArgs, view: &StateView) -> String {
              empty data directory and the option join = \"{url}\""
         );
     }
-    let had_tokens = view.tokens_len() > 0;
-    if had_tokens || !url.is_loopback() {
+    let required_tokens = view.tokens().any(|(_, token)| !token.is_anonymous());
+    if required_tokens || !url.is_loopback() {
         return format!(
             "Copy the old cluster secret to cluster.secret. With a new one, from `bitacora secret \
              new`, all clients need a new CA certificate. Then start this node:\n  \

@@ -188,8 +188,9 @@ pub enum StoreError {
     Undo(Index, UndoError),
     #[error(
         "the complete history begins at index {first}{}. Use a later index or time; a watch with state=true \
-         sends the current keys first. Before it, only the last changes of each key may be left: \
-         bitacora log KEY lists them, and one key can be read or rolled back at their indexes",
+         sends the current keys first. Before it, only the last changes of each key may be left, which \
+         bitacora log KEY or --prefix lists. They can be undone, and keys that are named can be read \
+         or rolled back at their indexes",
         .first_unix_ms.map(|unix_ms| format!(", at {}", rfc3339(unix_ms))).unwrap_or_default()
     )]
     Compacted {
@@ -198,7 +199,7 @@ pub enum StoreError {
     },
     #[error(
         "an administrator has erased the values that {:?} had before index {first}, and this request \
-         needs one of them. Use a later index, or name only other keys",
+         needs one of them. Use a later index, or leave that key out, as with --exclude",
         .key.to_string_lossy()
     )]
     Erased { key: Key, first: Index },

@@ -148,8 +148,11 @@ impl Store {
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
 
-        let renewed = match command.without_write_id() {
-            Command::Txn(txn) if txn.has_reads_to_renew() => {
+        let query = self.query_for_erased_retry(command, principal);
+        let is_query = query.is_some();
+        let renewed = match (query, command.without_write_id()) {
+            (Some(query), _) => query,
+            (None, Command::Txn(txn)) if txn.has_reads_to_renew() => {
                 Box::pin(self.renew_reads(command, options)).await?
             }
             _ => command.clone(),
@@ -178,6 +181,10 @@ impl Store {
             committed.bytes.max(written_bytes),
         );
 
+        if is_query && committed.outcome == Outcome::Cancelled {
+            // The id was evicted while the query was on its way.
+            committed.outcome = Outcome::WriteIdEvicted;
+        }
         // For a duplicate, the acknowledgements of this entry count: nodes that have it also have
         // the earlier entry, which did the write.
         let original_position = resolve_duplicate(&mut committed.outcome);
@@ -260,6 +267,23 @@ impl Store {
             store.view().preload(&command)
         };
         Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)
+    }
+
+    /// A retry must not bring erased values into the log again. A cancellation has none, and gets
+    /// the outcome of the first attempt too.
+    fn query_for_erased_retry(
+        &self,
+        command: &Command,
+        principal: Option<&Principal>,
+    ) -> Option<Command> {
+        let Command::Idempotent { id, command, .. } = command else {
+            return None;
+        };
+        self.with_state(|state| state.repeats_erased_values(principal.into(), id, command))
+            .then(|| Command::Cancel {
+                id: id.clone(),
+                timing: None,
+            })
     }
 
     /// See [`bitacora_state::StateView::renew_reads`].

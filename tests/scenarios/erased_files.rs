@@ -74,6 +74,20 @@ fn no_node_keeps_an_erased_value_also_if_it_was_down_or_joins_later() {
 }
 
 #[test]
+fn a_late_retry_gets_its_receipt_and_brings_no_erased_value_into_the_log() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let leaked = Alphanumeric.sample_string(&mut rand::rng(), 40);
+    let request = put("/v1/kv/password", leaked.clone()).header("Idempotency-Key", "first");
+    let index = write(node, &request);
+    write(node, &delete("/v1/kv/password"));
+    node.shell("bitacora erase password --yes", 0);
+
+    assert_eq!(write(node, &request), index);
+    assert!(!has_text(&node.data_dir, &leaked));
+}
+
+#[test]
 fn a_discard_cleans_the_log() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

@@ -40,7 +40,7 @@ impl Client {
                 self.put_and_delete(key).await?;
                 let txn = json!({
                     "if": [{"key": key, "modify_index": 0, "read_at": deleted}],
-                    "then": [{"put": {"key": key, "value": "overtaking"}}],
+                    "then": [{"key": key, "value": "overtaking"}],
                 });
                 let post = Request::post("/v1/txn").header("content-type", "application/json");
                 let answer = self.send(post, txn.to_string()).await?;

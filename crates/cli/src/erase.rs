@@ -142,7 +142,16 @@ async fn wait_for_nodes(client: &Client, index: u64) -> Result<Cluster, Error> {
     let mut is_explained = false;
     loop {
         let response = client.send(&Request::new(Method::GET, "/v1/cluster")).await;
-        let cluster: Cluster = response?.json()?;
+        let cluster: Cluster = match response {
+            // Nodes that restart go on.
+            Err(error)
+                if !matches!(error, Error::Refused { .. }) && started.elapsed() < WAIT_MAX =>
+            {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            response => response?.json()?,
+        };
         let is_late = started.elapsed() >= PATIENCE;
         let is_awaited = |member: &&ClusterMember| {
             let is_down = is_late && member.reachable == Some(false);
@@ -191,7 +200,7 @@ fn print_progress(cluster: &Cluster, index: u64) {
         Some(0) => {}
         Some(count) => output::print_stderr(&format!(
             "{} in the backup folder may still have the values. `bitacora backup erase FOLDER` \
-             deletes them",
+             deletes them, once the leader has written the next full backup",
             output::count(count, "generation")
         )),
     }

@@ -25,6 +25,8 @@ const CLEAN_FILE: &str = "clean";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For this long, the log stays for the backup folder and for followers that lack a part of it.
 pub const CLEANING_DEADLINE: Duration = Duration::from_mins(1);
+/// The same if only the retention asks for it, which is not worth a gap in the backups so soon.
+const ROUTINE_DEADLINE: Duration = Duration::from_hours(24);
 /// The pause after a rotation that did not fit on the disk.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The pause between two requests for a snapshot.
@@ -165,7 +167,7 @@ impl LogCleaning {
         // then they are in the new file.
         let clean_from = self.raft.with_state(StateView::next_index);
         let rotation = self.rotate().await?;
-        let deadline = Instant::now() + CLEANING_DEADLINE;
+        let started = Instant::now();
         let mut next_snapshot = Instant::now();
         loop {
             let old_files = self.raft.wal().old_files(rotation);
@@ -181,7 +183,7 @@ impl LogCleaning {
                     self.raft.trigger_snapshot().await;
                 }
             } else if let Some(last) = last
-                && self.may_purge(last, deadline)
+                && self.may_purge(last, started)
             {
                 self.raft.purge_log(last).await;
             }
@@ -198,8 +200,15 @@ impl LogCleaning {
         Some(rotation)
     }
 
-    fn may_purge(&self, last: Index, deadline: Instant) -> bool {
-        let is_released = self.released() >= Some(last) || Instant::now() >= deadline;
+    fn may_purge(&self, last: Index, started: Instant) -> bool {
+        let purged_end = |state: &StateView| state.erasures_end().max(state.discarded_before());
+        let clean_from = lock(&self.progress).clean_from;
+        let deadline = if self.raft.with_state(purged_end) > clean_from {
+            CLEANING_DEADLINE
+        } else {
+            ROUTINE_DEADLINE
+        };
+        let is_released = self.released() >= Some(last) || started.elapsed() >= deadline;
         // Otherwise frequent cleanings could keep a follower from ever catching up after a snapshot.
         let followers = self.raft.followers();
         is_released && followers.purge_limit(last, self.raft.now(), true) == last

@@ -7,7 +7,7 @@ use bitacora_types::{ErasedKey, Index, IndexEntry, Key, Removals};
 
 use crate::changes::ChangeSource;
 use crate::command::txn::{TxnOpResult, TxnResult};
-use crate::command::{Command, Format, Outcome};
+use crate::command::{Format, Outcome};
 use crate::erasures::Erasure;
 use crate::kv::{StateView, with_digest};
 use crate::record::{HistoryItem, RecordHeader};
@@ -75,19 +75,6 @@ impl StateView {
     pub(crate) fn count_as_erasure(&mut self, index: Index) {
         self.erasures_end = index.next();
         self.purges_end = index.next();
-    }
-
-    /// Handles an entry `index` that repeats the write of the entry `first`, whose values may be
-    /// erased by now.
-    pub(crate) fn erase_repeated_values(&mut self, index: Index, first: Index, command: &Command) {
-        let mut is_erased = false;
-        command.for_each_value(|put| {
-            let erasure = self.erasure(put.key);
-            is_erased |= erasure.is_some_and(|erasure| first < erasure.values_end);
-        });
-        if is_erased && self.format() >= Format::PASTS {
-            self.count_as_erasure(index);
-        }
     }
 
     /// Erases the former values of these keys, in the entry `index`.

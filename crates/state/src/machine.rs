@@ -368,10 +368,6 @@ impl State {
         {
             repeated = Some(Outcome::WriteIdEvicted);
         }
-        if let Some(Outcome::Duplicate { position, .. }) = &repeated {
-            self.current
-                .erase_repeated_values(source.index, position.index, command);
-        }
         if let Some(outcome) = repeated {
             self.current.advance_write_clock(timing);
             return Ok(outcome);

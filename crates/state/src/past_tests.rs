@@ -230,18 +230,3 @@ fn a_value_that_is_erased_meanwhile_reaches_no_log_or_is_erased_again() {
     assert!(!cluster.succeeds(write));
     assert!(cluster.state.current().erasures_end() > cluster.last());
 }
-
-#[test]
-fn a_late_retry_of_an_erased_value_is_erased_again() {
-    let mut cluster = Cluster::new();
-    let write = Command::Idempotent {
-        id: "first".parse().unwrap(),
-        command: Box::new(Command::Txn(vec![put("a")].into())),
-        timing: None,
-    };
-    cluster.apply(write.clone());
-    cluster.write(vec![delete("a")]);
-    cluster.apply(Command::Erase(key("a")));
-    assert!(matches!(cluster.apply(write), Outcome::Duplicate { .. }));
-    assert!(cluster.state.current().erasures_end() > cluster.last());
-}

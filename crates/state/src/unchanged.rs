@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{Index, Key, Value};
+use bitacora_types::{Index, Key, Value, WriteId};
 
 use crate::command::txn::{Operand, Txn, TxnOp};
 use crate::command::{Command, command_hash};
@@ -27,6 +27,18 @@ impl StateView {
             Some(erasure) => erasure.index >= from,
             None => self.may_lack_erasures(from),
         }
+    }
+
+    /// Whether this is the retry of a write whose values may have been erased since it was applied.
+    pub fn repeats_erased_values(&self, owner: Owner, id: &WriteId, command: &Command) -> bool {
+        let Some(first) = self.find_write(owner, id) else {
+            return false;
+        };
+        let mut is_erased = false;
+        command.for_each_value(|put| {
+            is_erased |= self.may_be_erased_after(put.key, first.position.index);
+        });
+        is_erased && first.command_hash == command_hash(command)
     }
 
     /// Prepares a command with conditions of this kind for the log. Those that hold now are marked

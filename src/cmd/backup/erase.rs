@@ -46,6 +46,10 @@ impl EraseArgs {
         drop(dir);
         let found = found.map_err(cli_error)?;
 
+        let erasure = found.erasure();
+        output::print_stderr(&format!(
+            "the last erasure in the folder has index {erasure}"
+        ));
         let span = found.lost_span().map_err(cli_error)?;
         let generations = span.map_or(0, |span| span.generations);
         if let Some(span) = span {
@@ -87,7 +91,7 @@ impl EraseArgs {
 
 fn describe_loss(span: LostSpan) -> String {
     format!(
-        "without the {} before the last erasure, no time from {} until {} (index {}) can be restored",
+        "without the {} before the last erasure, no time from {} until before {} (index {}) can be restored",
         count(span.generations, "generation"),
         format_utc(span.first_unix_ms),
         format_utc(span.end_unix_ms),

@@ -11,7 +11,7 @@ use crate::{Catalog, Error};
 /// The generations before the last erasure of a head. A later one has been restored as a test.
 pub struct ErasedGenerations {
     plan: Plan,
-    /// The index after that erasure. 0 if there is none.
+    /// The index after that erasure.
     erasures_end: Index,
 }
 
@@ -76,7 +76,7 @@ impl Catalog {
 
         plan.last = Index::new(newest.index);
         let later = plan.look_ahead(scratch)?;
-        if !later.erased.is_empty() {
+        if !later.erased.is_empty() || later.erasures_end > erasures_end {
             let list = ShellCommand::new("bitacora backup list").path(&name);
             return Err(refuse(format!(
                 "no verified full backup follows the last erasure yet (the leader writes one, \
@@ -87,11 +87,22 @@ impl Catalog {
             let reason = &unread.reason;
             return Err(refuse(format!("a restore would be incomplete ({reason})")));
         }
+        if erasures_end == Index::default() {
+            let end = plan.catalog.end(plan.head);
+            return Err(refuse(format!(
+                "this head ends at index {end}, and has no erasure"
+            )));
+        }
         Ok(ErasedGenerations { plan, erasures_end })
     }
 }
 
 impl ErasedGenerations {
+    /// The index of the last erasure.
+    pub fn erasure(&self) -> Index {
+        self.erasures_end.previous().unwrap_or_default()
+    }
+
     /// `None` if there is no generation to delete.
     ///
     /// # Errors
@@ -118,9 +129,6 @@ impl ErasedGenerations {
     /// # Errors
     /// The folder fails.
     pub fn count_remaining(&self) -> Result<usize, Error> {
-        if self.erasures_end == Index::default() {
-            return Ok(0);
-        }
         let catalog = self.plan.catalog.folder.catalog()?;
         Ok(catalog.generations_before(self.plan.head, self.erasures_end))
     }

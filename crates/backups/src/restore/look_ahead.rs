@@ -45,6 +45,8 @@ fn token_successions(view: &StateView) -> BTreeMap<TokenId, Succession> {
 pub(super) struct Later {
     /// For each erased key, the index before which its values are erased.
     pub(super) erased: BTreeMap<Key, Index>,
+    /// The index after the last entry that counts as an erasure.
+    pub(super) erasures_end: Index,
     /// The tokens that are known to be removed.
     revoked: BTreeSet<TokenId>,
     /// The tokens of the last state that could be read.
@@ -129,6 +131,7 @@ impl Plan {
 
             let unread = self.replay_ahead(&mut state, &storage, end, &mut later)?;
             later.unread.extend(unread);
+            later.erasures_end = later.erasures_end.max(state.current().erasures_end());
             if later.last_tokens.is_none() && last_position(&state).index >= self.last {
                 later.set_last_tokens(state.current());
             }
@@ -138,6 +141,15 @@ impl Plan {
             end = start;
         }
         Ok(later)
+    }
+
+    /// What the cluster that has replaced this head has removed is in another lineage.
+    pub(super) fn unread_successor(&self) -> Option<Unread> {
+        self.catalog.lineage.superseded_end(self.head)?;
+        Some(Unread {
+            after: self.catalog.end(self.head),
+            reason: "a restore has replaced this head, and its cluster was not read".to_owned(),
+        })
     }
 
     /// Adds what the restores on the path have repeated. The folder may no longer have its entries.

@@ -39,7 +39,7 @@ pub use self::source::{HashCheck, Source};
 
 use self::clock::Sample;
 use self::look_ahead::Later;
-use self::plan::Succession;
+use self::plan::{Plan, Succession};
 use self::source::Opened;
 use crate::Error;
 use crate::format::{self, BackupHeader, BackupSummary, REMOVALS_MAX_BYTES};
@@ -128,13 +128,16 @@ impl Loader<'_> {
         let name = source.name.clone();
         let plan = source.plan.take();
         // First, so that only one state is in memory at a time.
-        let later = match &plan {
+        let mut later = match &plan {
             Some(plan) if source.repeats_removals => plan.look_ahead(Scratch {
                 dir: self.data_dir,
                 table_bytes: self.table_bytes,
             })?,
             _ => Later::default(),
         };
+        later
+            .unread
+            .extend(plan.as_ref().and_then(Plan::unread_successor));
         let storage = create_storage(&source.access.os, self.data_dir, self.table_bytes)
             .map_err(Error::data_dir)?;
         let succession = std::mem::take(&mut source.succession);

@@ -1,5 +1,6 @@
 //! The erasures that follow the point of a restore, and the generations that they make obsolete.
 
+use super::store::head;
 use super::*;
 use crate::Scratch;
 
@@ -71,6 +72,9 @@ fn a_replay_across_the_restore_repeats_its_removals() {
 
     let loaded = store.restore(Target::Latest).unwrap();
     assert_same(&loaded, cluster.state.current());
+    assert_eq!(loaded.unread, []);
+    let replaced = store.select(&head(id(1), LEAKED)).unwrap();
+    assert_eq!(replaced.unread.len(), 1);
 }
 
 #[test]
@@ -85,6 +89,7 @@ fn generations_are_deleted_only_when_a_verified_full_backup_follows_the_erasure(
         store.folder.catalog().unwrap().find_erased(None, scratch)
     };
     store.generation(&cluster, 5..=15);
+    assert!(matches!(find_erased(), Err(Error::Unsupported { .. })));
     store.generation(&cluster, 15..=25);
     assert!(matches!(find_erased(), Err(Error::Unsupported { .. })));
     let later = store.generation(&cluster, 25..=29);
