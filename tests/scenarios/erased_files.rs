@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use rand::distr::{Alphanumeric, SampleString};
 use serde_json::Value as Json;
@@ -23,19 +24,16 @@ fn leak(node: &Node) -> (u64, String) {
     (index, leaked)
 }
 
-fn has_text(path: &Path, text: &str) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| has_text(&entry.path(), text)),
-        Err(_) => fs::read(path).is_ok_and(|bytes| {
-            let mut windows = bytes.windows(text.len());
-            windows.any(|window| window == text.as_bytes())
-        }),
-    }
+/// The files of the log are too large for a search without optimisation.
+fn has_text(dir: &Path, text: &str) -> bool {
+    let grep = Command::new("grep").args(["-rqsF", text]).arg(dir).status();
+    grep.unwrap().success()
 }
 
 #[test]
 fn no_node_keeps_an_erased_value_also_if_it_was_down_or_joins_later() {
     let mut cluster = Cluster::start(3, &["--backup-dir=saved"]);
+    wait_until_saved(&cluster, 0);
     let [leader, absent] = [cluster.leader(), cluster.followers()[0]];
     let (index, leaked) = leak(&cluster.nodes[leader]);
     write(&cluster.nodes[leader], &put("/v1/kv/copy", leaked.clone()));

@@ -165,9 +165,10 @@ fn start_with_blocked_follower() -> BlockedFollower {
         .expect_status(200);
     cluster.wait_all_caught_up();
     damage(&mut cluster.nodes[damaged], 1);
-    for key in 0..3 {
+    // The history spares the last ten changes of a key, each with the value that it has replaced.
+    for key in (0..3).flat_map(|key| [key; 11]) {
         cluster.nodes[leader]
-            .send(&delete(format!("/v1/kv/{key}")))
+            .send(&put(format!("/v1/kv/{key}"), "small"))
             .expect_status(200);
     }
     eventually("the peers have dropped the value", WAIT_TIMEOUT, || {
