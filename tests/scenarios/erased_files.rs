@@ -86,6 +86,19 @@ fn a_late_retry_gets_its_receipt_and_brings_no_erased_value_into_the_log() {
 }
 
 #[test]
+fn a_dry_run_refuses_an_invalid_idempotency_key_as_its_write_does() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let index = write(node, &put("/v1/kv/k", "1"));
+    let undo = post(format!("/v1/log/{index}/undo?dry_run=true"), "");
+    for request in [delete("/v1/history/k?dry_run=true"), undo] {
+        node.send(&request).expect_status(200);
+        node.send(&request.header("Idempotency-Key", "a b"))
+            .expect_status(400);
+    }
+}
+
+#[test]
 fn a_discard_cleans_the_log() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

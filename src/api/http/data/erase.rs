@@ -33,6 +33,8 @@ pub(crate) async fn erase(
 ) -> Result<Response, ApiError> {
     let key = key.authorize_read(&write.context.access)?;
     if write.context.params.flag("dry_run", false)? {
+        // A dry run refuses what the erasure would.
+        params::idempotency_key(&write.context.head.headers)?;
         write.skip_metrics();
         return dry_run(&write.context, key).await;
     }

@@ -37,12 +37,12 @@ pub(crate) async fn undo(
 ) -> Result<Response, ApiError> {
     let not_an_index = |_| params::bad_parameter("path", "must have the index of a record");
     let index = Index::new(*index.map_err(not_an_index)?);
+    let has_id = params::idempotency_key(&write.context.head.headers)?.is_some();
     if write.context.params.flag("dry_run", false)? {
         write.skip_metrics();
         return dry_run(&write.context, index).await;
     }
 
-    let has_id = params::idempotency_key(&write.context.head.headers)?.is_some();
     let (undo, refusal) = match plan(&write.context, index).await {
         Ok(undo) => (undo, None),
         // This may be a retry: an earlier attempt may have caused the refusal, or may still arrive.
